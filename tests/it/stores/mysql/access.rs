@@ -280,7 +280,7 @@ async fn the_audit_reports_a_fallback_to_asynchronous_replication() {
     // No replica acknowledges, so the server falls back to asynchronous replication.
     let server = Server::start(&[&["log-bin", "sync-binlog=1"], settings].concat());
     let audit = server.store().await.audit().await.unwrap();
-    assert!(audit.level == Level::None && audit.findings[0].text.contains("fallen back"), "{audit:?}");
+    assert!(audit.findings[0].is_for_setup && audit.findings[0].text.contains("fallen back"), "{audit:?}");
 }
 
 #[cfg(feature = "mysql-tls")]

@@ -54,10 +54,13 @@ async fn a_retry_does_not_accept_an_unacknowledged_grant() {
 }
 
 #[tokio::test]
-async fn a_short_semi_sync_timeout_grants_without_a_replica_and_lowers_the_audit_level() {
+async fn a_short_semi_sync_timeout_grants_without_a_replica_and_is_reported() {
     let (_server, store, _) = primary(200).await;
     let audit = store.audit().await.unwrap();
-    assert!(audit.level == Level::None && format!("{audit:?}").contains("_timeout"), "{audit:?}");
+    assert!(
+        audit.findings.iter().any(|finding| finding.is_for_setup && finding.text.contains("_timeout")),
+        "{audit:?}"
+    );
     must_acquire(&store, &lease("job")).await;
 }
 

@@ -386,13 +386,15 @@ async fn the_audit_reports_settings_that_can_lose_grants() {
     // With `local`, a commit does not wait for the synchronous replica.
     let server = Server::start(&["synchronous_commit=local", "synchronous_standby_names=replica"]);
     let audit = server.store().await.audit().await.unwrap();
-    assert!(audit.level == Level::None && audit.findings[0].text.contains("`local`"), "{audit:?}");
+    assert!(audit.findings[0].is_for_setup && audit.findings[0].text.contains("`local`"), "{audit:?}");
 }
 
 #[tokio::test]
 async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
     let server = Server::start(&["wal_level=logical"]);
-    let store = server.store().await;
+    // With a grace period, a replica would not lower the level.
+    let url = format!("{}&lockattr_migrate=true&lockattr_grace=0", server.url());
+    let store = PostgresStore::connect(&url).await.unwrap();
 
     let (place, mut readers) = (&server.0.endpoint, Vec::new());
     for (program, name, options, level) in [

@@ -1,6 +1,7 @@
 //! How a MySQL store is opened: URL and options.
 
 use std::fmt;
+use std::time::Duration;
 
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlPool};
 
@@ -80,6 +81,13 @@ impl MySqlOptions {
         Ok(self)
     }
 
+    /// Sets how long a promoted asynchronous replica grants no locks, so that the holders of lost ones stop first. The
+    /// default is 10 seconds. Zero turns this protection off.
+    pub fn grace(mut self, length: Duration) -> Self {
+        self.sql.grace = Some(length);
+        self
+    }
+
     /// Calls `give` for the credentials of each new connection, to support rotating passwords and expiring tokens.
     ///
     /// `give` runs on the store's background thread and must not block. It times out after five seconds. If it fails,
@@ -154,7 +162,7 @@ impl MySqlOptions {
     /// Applies the URL's `lockattr_` parameters to these options, and parses the rest for the driver. Errors must not
     /// repeat any part of the URL: the password may be anywhere in it.
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ParsedUrl<MySqlConnectOptions>, String> {
-        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, `lockattr_connections=4`, `lockattr_password_file=path`, \
+        let accepted = "`lockattr_migrate=true` or `=false`, `lockattr_table=name`, `lockattr_connections=4`, `lockattr_grace=10`, `lockattr_password_file=path`, \
                         and the driver's own, such as `ssl-mode=`";
         url::parse(&self.sql.apply_and_strip_lockattr_parameters(url, None, accepted)?, &self.sql.table)
     }

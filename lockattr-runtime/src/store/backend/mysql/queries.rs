@@ -32,6 +32,10 @@ set /*M! session wsrep_sync_wait = @@wsrep_sync_wait | 1, session wsrep_retry_au
 /// rule of `ProxySQL` matches only a leading `select`.
 pub(super) const ROUTE_TO_PRIMARY: &str = "do 0; ";
 
+/// The shortest safe timeout for semi-synchronous replication. It is long enough for a failover to finish before the
+/// former primary stops waiting for its replicas and commits without them.
+pub(super) const MIN_SEMI_SYNC_TIMEOUT_MS: u64 = 3_600_000;
+
 pub(super) const CLOCK: &str = "utc_timestamp(6)";
 pub(super) const EPOCH: &str = "timestamp'1970-01-01 00:00:00'";
 

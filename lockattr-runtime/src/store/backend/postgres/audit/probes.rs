@@ -6,7 +6,7 @@ use sqlx::postgres::{PgRow, Postgres};
 use sqlx::{Decode, Row as _, Type};
 
 use crate::store::backend::postgres::error;
-use crate::store::backend::postgres::queries::{self, BEGIN};
+use crate::store::backend::postgres::queries::{self, BEGIN, REPLICAS};
 use crate::store::support::sql::{Dialect as _, SqlStore, StoreResult, TableName};
 
 pub(crate) const SERVER_STATUS: &str = "\
@@ -22,16 +22,6 @@ where name = 'default_transaction_read_only'";
 const SETTINGS: &str = "\
 select current_setting('fsync') as fsync, current_setting('synchronous_commit') as synchronous_commit, \
 current_setting('synchronous_standby_names') as standbys";
-
-/// The count excludes backups and change data capture, which `pg_stat_replication` also lists. Backups are recognised by
-/// name too, because an unprivileged user cannot see their `state`. The comment has the functions behind the views, which a
-/// denial names.
-const REPLICAS: &str = "\
-select /* pg_stat_get_activity pg_stat_get_wal_senders pg_get_replication_slots */ count(*) as replicas, \
-(select min(slot_name::text) from pg_replication_slots where slot_type = 'physical' and not active) as inactive_slot \
-from pg_stat_replication r where r.state is distinct from 'backup' \
-and coalesce(r.application_name, '') not in ('pg_basebackup', 'pg_receivewal') and not exists \
-(select 1 from pg_replication_slots s where s.active_pid = r.pid and s.slot_type = 'logical')";
 
 /// Builds a query for the schema that contains the table, or in which the table would be created.
 pub(crate) fn schema_sql(table: &TableName) -> String {

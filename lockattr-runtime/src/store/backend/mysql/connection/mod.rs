@@ -1,5 +1,7 @@
 //! Sets up MySQL connections and sends statements on them.
 
+mod marker;
+
 use sqlx::error::DatabaseError;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlSslMode};
 
@@ -19,8 +21,7 @@ impl SqlDriver for MySql {
 
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
-    const URL_PARAMETERS: &'static str =
-        "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=` and `lockattr_password_file=`";
+    const URL_PARAMETERS: &'static str = "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=`, `lockattr_grace=` and `lockattr_password_file=`";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
     const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
     const ROUTE_TO_PRIMARY: Option<&'static str> = Some(queries::ROUTE_TO_PRIMARY);

@@ -1,0 +1,225 @@
+//! Compares the server with its marker, to notice that an asynchronous replica was promoted.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::pool::QueryKind;
+use super::{Dialect, MarkerRequest, QueryError, SqlStore, StoreResult};
+use crate::error::StoreError;
+use crate::lease::{Lease, Owner};
+use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
+use crate::rt::future::BoxFuture;
+use crate::rt::keeper::Keeper;
+use crate::rt::sync::Mutex;
+use crate::store::adapter::dispatched;
+use crate::store::contract::{Occasion, ServerMonitor};
+use crate::store::dispatch::Priority;
+use crate::store::support::audit::Protection;
+use crate::time::Moment;
+
+/// A server without an asynchronous replica is only checked for its first one.
+const MAX_CHECK_AGE_WITHOUT_REPLICA: Duration = Duration::from_secs(60);
+/// A check that takes longer may be on a dead connection, so the next caller starts another.
+const MAX_SHARED_CHECK_TIME: Duration = Duration::from_millis(1250);
+const UNAVAILABLE: Protection =
+    Protection::Off("the server rejects the statements that read or write the marker in the lock table");
+
+#[derive(Default)]
+pub(super) struct MonitorState {
+    /// Replaces the marker's length of the grace period.
+    pub(super) grace: Option<Duration>,
+    pub(super) has_several_hosts: bool,
+    pub(super) last: Mutex<Option<Check>>,
+    pub(super) changed_at: AtomicU64,
+    /// When the latest check began, until it ends.
+    pub(super) running_since: Mutex<Option<Moment>>,
+    /// Notifies the waiting calls when a check ends.
+    pub(super) last_error: watch::Sender<Option<StoreError>>,
+    /// When a holder last began a check. Without a replica, one that fails is not repeated early.
+    pub(super) holder_checked_at: Mutex<Moment>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Check {
+    sent: Moment,
+    /// How many connections the pool had opened by then. Any later one may lead to another server.
+    logins: u64,
+    epoch: Option<(i64, i64)>,
+    is_replicated: bool,
+    is_unavailable: bool,
+    grace_end: Moment,
+}
+
+impl Check {
+    fn max_age(&self, occasion: Occasion) -> Duration {
+        if self.is_replicated { occasion.max_check_age() } else { MAX_CHECK_AGE_WITHOUT_REPLICA }
+    }
+}
+
+impl<D: Dialect> SqlStore<D> {
+    pub(super) fn is_monitored(&self) -> bool {
+        self.monitor.grace != Some(Duration::ZERO)
+    }
+
+    pub(super) fn protection(&self) -> Protection {
+        if !self.is_monitored() {
+            Protection::TURNED_OFF
+        } else if self.monitor.last.lock().is_some_and(|check| check.is_unavailable) {
+            UNAVAILABLE
+        } else {
+            Protection::On
+        }
+    }
+
+    /// Like `protection`, but first makes sure that the marker can be read if the server `has_replica`.
+    pub(crate) async fn verified_protection(&self, has_replica: bool) -> Protection {
+        if has_replica
+            && self.is_monitored()
+            && let Err(failed) = self.query_marker(MarkerRequest::Read, &Arc::default()).await
+            && failed.database_error().is_some_and(D::is_marker_unavailable)
+        {
+            return UNAVAILABLE;
+        }
+        self.protection()
+    }
+
+    fn grace_if_checked(&self, occasion: Occasion) -> Option<Duration> {
+        let (check, now) = ((*self.monitor.last.lock())?, Moment::now());
+        let is_current = check.logins == self.pool.connector.logins.load(Ordering::Acquire)
+            && now.since(check.sent) < check.max_age(occasion);
+        is_current.then(|| now.until(check.grace_end))
+    }
+
+    /// Returns the rest of the grace period from a check that is recent enough, or was sent after this call began.
+    async fn share_check(&self, occasion: Occasion) -> StoreResult<Duration> {
+        let (began, mut results) = (Moment::now(), self.monitor.last_error.subscribe());
+        loop {
+            let since_began = self.monitor.last.lock().filter(|check| check.sent >= began);
+            let since_began = since_began.map(|check| Moment::now().until(check.grace_end));
+            if let Some(left) = since_began.or_else(|| self.grace_if_checked(occasion)) {
+                return Ok(left);
+            }
+            self.start_check_unless_running(occasion)?;
+            run_until_abandoned(pin!(results.changed())).await.ok_or_else(cancelled_error)?.ok();
+            if let Some(error) = &*results.borrow_and_update() {
+                return Err(error.duplicate());
+            }
+        }
+    }
+
+    /// The check runs on the keeper. Other calls wait for it, and would be blocked if its caller were no longer polled.
+    fn start_check_unless_running(&self, occasion: Occasion) -> StoreResult<()> {
+        let keeper = Keeper::get_or_start().map_err(StoreError::refused)?;
+        let (mut running_since, now) = (self.monitor.running_since.lock(), Moment::now());
+        if running_since.is_some_and(|since| now.since(since) < MAX_SHARED_CHECK_TIME) {
+            return Ok(());
+        }
+        *running_since = Some(now);
+
+        // Only a check for a granted lease may overtake the acquisitions, and log in while logins are rejected.
+        let priority = if occasion == Occasion::BeforeRequest {
+            Priority::Acquisition(Owner::random())
+        } else {
+            Priority::Renewal
+        };
+        let store = self.clone();
+        keeper.spawn_detached(async move {
+            let result = dispatched::run_as_operation(&store, priority, Self::check_marker).await;
+            let is_latest = store.monitor.running_since.lock().take_if(|since| *since == now).is_some();
+            // The failure of a check that another has replaced says nothing to those who wait for that one.
+            if is_latest || result.is_ok() {
+                store.monitor.last_error.send_replace(result.err());
+            }
+        });
+        Ok(())
+    }
+
+    async fn check_marker(self) -> StoreResult<()> {
+        let start = Arc::new(OnceLock::new());
+        let mut rows = self.query_marker(MarkerRequest::Read, &start).await;
+        if let Some(step @ 1..) = rows.as_ref().ok().and_then(|rows| D::last_integer(rows, "step")) {
+            let update = if step == 1 { MarkerRequest::Write } else { MarkerRequest::Delete };
+            rows = self.query_marker(update, &start).await;
+        }
+        let rows = match rows {
+            Ok(rows) => rows,
+            Err(failed) if failed.database_error().is_some_and(D::is_marker_unavailable) => Vec::new(),
+            Err(failed) => return Err(D::to_store_error(&self, failed).await),
+        };
+
+        let get = |column| D::last_integer(&rows, column);
+        // A negative age is from a clock that is behind, and the grace period must not grow by that much.
+        let time = |column| get(column)?.try_into().ok().map(Duration::from_millis);
+        let left = self.monitor.grace.or(time("grace_ms")).zip(time("age_ms"));
+        let left = left.map_or(Duration::ZERO, |(length, age)| length.saturating_sub(age));
+        let (sent, logins) = start.get().copied().unwrap_or_default();
+        self.record_check(Check {
+            sent,
+            logins,
+            epoch: get("epoch").zip(get("since_ms")),
+            is_replicated: get("is_replicated") == Some(1),
+            is_unavailable: rows.is_empty(),
+            grace_end: Moment::now() + left,
+        });
+        Ok(())
+    }
+
+    /// Sets `start` once the request has a connection, so that its own login is counted.
+    async fn query_marker(
+        &self,
+        request: MarkerRequest,
+        start: &Arc<OnceLock<(Moment, u64)>>,
+    ) -> Result<Vec<D::Row>, QueryError> {
+        let (store, start) = (self.clone(), Arc::clone(start));
+        let build_sql = move || {
+            start.get_or_init(|| (Moment::now(), store.pool.connector.logins.load(Ordering::Acquire)));
+            Some(D::marker_sql(request, &store.table, store.monitor.has_several_hosts).into())
+        };
+        self.pool.send_query(Box::new(build_sql), QueryKind::Probe).await
+    }
+
+    fn record_check(&self, check: Check) {
+        let mut last = self.monitor.last.lock();
+        // A late response may be from the former primary.
+        if last.is_some_and(|last| check.sent < last.sent) {
+            return;
+        }
+        if last.replace(check).is_some_and(|last| last.epoch != check.epoch) {
+            self.monitor.changed_at.store(Moment::now().as_nanos(), Ordering::Release);
+        }
+    }
+
+    fn is_holder_check_due(&self) -> bool {
+        let (mut checked_at, now) = (self.monitor.holder_checked_at.lock(), Moment::now());
+        let last = *self.monitor.last.lock();
+        let is_due =
+            last.is_some_and(|last| now.since(last.sent.max(*checked_at)) >= last.max_age(Occasion::Holding));
+        if is_due {
+            *checked_at = now;
+        }
+        is_due
+    }
+}
+
+impl<D: Dialect> ServerMonitor for SqlStore<D> {
+    fn known_grace(&self, _: &Lease, occasion: Occasion) -> Option<Duration> {
+        self.grace_if_checked(occasion)
+    }
+
+    fn check<'a>(&'a self, _: &'a [&'a Lease], occasion: Occasion) -> BoxFuture<'a, StoreResult<Duration>> {
+        Box::pin(async move {
+            if occasion == Occasion::Holding && !self.is_holder_check_due() {
+                return Ok(Duration::ZERO);
+            }
+            self.share_check(occasion).await
+        })
+    }
+
+    fn changed_at(&self) -> Moment {
+        Moment::from_nanos(self.monitor.changed_at.load(Ordering::Acquire))
+    }
+}
