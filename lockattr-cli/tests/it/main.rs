@@ -13,6 +13,7 @@ mod durations;
 mod dynamodb;
 mod exits;
 mod flock;
+mod grace;
 mod interpreters;
 mod jobs;
 mod kubernetes;
