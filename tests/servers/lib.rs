@@ -21,6 +21,7 @@ pub mod mariadb;
 pub mod mongodb;
 pub mod nats;
 mod nobody;
+pub mod pair;
 pub mod postgres;
 mod process;
 pub mod proxy;

@@ -81,6 +81,12 @@ impl Redis {
         find_binary(&[program.into()], "`apt-get install redis-server`")
     }
 
+    /// From now on, and until its restart, the replicas of this primary miss its writes.
+    pub fn stop_replication(address: SocketAddr) -> Result<(), Failure> {
+        Self::send(address, &["ACL", "SETUSER", "default", "-psync", "-sync"])?;
+        Self::send(address, &["CLIENT", "KILL", "TYPE", "replica"]).map(drop)
+    }
+
     /// Writes this many extra keys of 64 KiB.
     pub fn fill(address: SocketAddr, count: usize) -> Result<(), Failure> {
         const SIZE: usize = 64 * 1024;

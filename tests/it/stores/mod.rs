@@ -63,6 +63,8 @@ mod etcd;
 #[cfg(all(unix, feature = "postgres", feature = "redis"))]
 mod fast_sharing;
 mod file_cells;
+#[cfg(all(unix, feature = "mysql", feature = "postgres", feature = "redis"))]
+mod grace;
 #[cfg(all(unix, feature = "kubernetes"))]
 mod kubernetes;
 #[cfg(all(unix, feature = "mongodb", feature = "mysql", feature = "postgres"))]

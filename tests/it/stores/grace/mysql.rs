@@ -1,0 +1,88 @@
+//! The promotion of a MariaDB or MySQL replica.
+
+use std::time::Duration;
+
+use lockattr::store::{MySqlStore, Store};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection};
+
+use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until};
+use crate::servers::mariadb::{MariaDb, is_mysql};
+use crate::servers::pair::Pair;
+use crate::servers::{Program as _, Server};
+
+const MARKER: &str = "select 1 from lockattr_lock where lock_key = x'01736572766572'";
+
+/// Runs `statements` as the superuser, and returns whether they succeed with a row.
+async fn has_row(server: &Server, statements: &str) -> bool {
+    let mut admin =
+        MySqlConnection::connect(&MariaDb::default().url(server.endpoint.address())).await.unwrap();
+    admin
+        .fetch_all(sqlx::raw_sql(AssertSqlSafe(statements.to_owned())))
+        .await
+        .is_ok_and(|rows| !rows.is_empty())
+}
+
+/// A pair whose replica has the marker, and the URL of a user with only the documented privileges.
+async fn start_pair() -> (Pair, String) {
+    let pair = Pair::mysql().unwrap();
+    let replicas = "select 1 from information_schema.processlist where command like 'Binlog Dump%'";
+    wait_until(async || has_row(&pair.primary, replicas).await).await;
+    MySqlStore::connect(&pair.primary.url()).await.unwrap();
+    let user = "create user locks; grant select, insert, update, delete on lockattr_lock to locks; select 1";
+    assert!(has_row(&pair.primary, user).await);
+    let url = pair.primary.url().replace("root@", "locks@");
+    assert_no_grace(&url).await;
+    wait_until(async || has_row(&pair.replica, MARKER).await).await;
+    (pair, url)
+}
+
+#[tokio::test]
+async fn holders_stop_before_a_promoted_replica_grants_their_keys() {
+    let (mut pair, url) = start_pair().await;
+    let text = audit_text(&MySqlStore::connect(&pair.primary.url()).await.unwrap()).await;
+    assert!(text.contains("tickets, pauses"), "{text}");
+
+    let locker = connect(&url).await;
+    pair.stop_replication().unwrap();
+    let holders = Holders::of_each_kind(&locker).await;
+    pair.fail_over_in_place().unwrap();
+    assert_grace(&url).await;
+
+    let store = MySqlStore::connect(&url).await.unwrap();
+    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+    store.collect(Duration::ZERO, 10).await.unwrap();
+    assert!(has_row(&pair.replica, MARKER).await);
+    holders.assert_stopped_before(&connect(&url).await).await;
+}
+
+#[tokio::test]
+async fn only_a_long_semi_sync_timeout_makes_the_marker_needless() {
+    let (pair, url) = start_pair().await;
+    let role = if is_mysql() { "source" } else { "master" };
+    if is_mysql() {
+        has_row(&pair.primary, "install plugin rpl_semi_sync_source soname 'semisync_source.so'").await;
+    }
+    // The replica acknowledges nothing, so the first timeout makes all later commits asynchronous.
+    has_row(
+        &pair.primary,
+        &format!("set global rpl_semi_sync_{role}_timeout = 1, global rpl_semi_sync_{role}_enabled = 1"),
+    )
+    .await;
+    assert_no_grace(&url).await;
+    assert!(has_row(&pair.primary, MARKER).await);
+
+    has_row(&pair.primary, &format!("set global rpl_semi_sync_{role}_timeout = 3600000")).await;
+    assert_no_grace(&url).await;
+    assert!(!has_row(&pair.primary, MARKER).await);
+}
+
+#[tokio::test]
+async fn a_lone_server_gets_no_marker_and_no_grace_period() {
+    let mut server = Server::start(MariaDb::with(&["log-bin", "server-id=1"]).migrating()).unwrap();
+    let holders = Holders::exclusive(&connect(&server.url()).await).await;
+    server.kill().unwrap();
+    server.restart_as(MariaDb::with(&["log-bin", "server-id=2"])).unwrap();
+    assert_no_grace(&server.url()).await;
+    assert!(!has_row(&server, MARKER).await);
+    holders.assert_kept_against(&connect(&server.url()).await).await;
+}
