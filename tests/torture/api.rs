@@ -173,8 +173,12 @@ async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Re
     if call.blocking {
         thread::sleep(call.work_time);
     } else {
-        tokio::time::sleep(call.work_time).await;
         let stops_by_itself = matches!(call.api, Api::Attribute | Api::Run);
+        // A guard's owner stops too, or its interval would outlast the loss.
+        tokio::select! {
+            () = tokio::time::sleep(call.work_time) => {}
+            _ = held.lost(), if !stops_by_itself => {}
+        }
         if !held.is_held() && stops_by_itself {
             // If the lock was lost just now, the body ends here.
             tokio::task::yield_now().await;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::Failure;
+use crate::failover::{FailoverGroup, LossyStore};
 use crate::history::{Event, History, now};
 use crate::nats::ProxiedCluster;
 use crate::nemesis::Nemesis;
@@ -42,12 +43,8 @@ pub(crate) struct Fixture {
     /// Set instead of `servers` for a store that fails over.
     failover_group: Option<FailoverGroup>,
     nats_cluster: Option<ProxiedCluster>,
-}
-
-/// A Redis deployment with automatic failover.
-enum FailoverGroup {
-    Sentinel(SentinelGroup),
-    Cluster(Cluster),
+    /// Set instead of `servers` for a loss of data.
+    lossy: Option<LossyStore>,
 }
 
 /// A server, with the proxy and the clock that inject faults into it.
@@ -62,6 +59,16 @@ const QUORUM_NODES: usize = 5;
 
 impl Fixture {
     pub(crate) fn start(row: Row, directory: &Path) -> Result<Self, Failure> {
+        if row.nemesis == Nemesis::DataLoss {
+            let (lossy, url) = LossyStore::start(row.kind)?;
+            return Ok(Self {
+                store_url: url.clone(),
+                direct_url: url,
+                lossy: Some(lossy),
+                ..Self::default()
+            });
+        }
+
         let file = format!("sqlite:{}", directory.join("locks.db").display());
         let programs: Vec<Box<dyn Program>> = match row.kind {
             StoreKind::Redis => vec![Box::new(redis_for(row.nemesis))],
@@ -146,6 +153,8 @@ impl Fixture {
         let ttl_percent = match nemesis {
             // After an election, clients need time to reconnect and to hold locks again.
             _ if self.nats_cluster.is_some() && !nemesis.needs_proxy() => 200..300,
+            // Sometimes within the last grace period, and mostly after it.
+            Nemesis::DataLoss => 5..20,
             // Two steps of the clock before the holder has renewed its lease would act like one step of their sum.
             Nemesis::ClockForwardDelay => 220..260,
             // Clients need time to reconnect, and to start bodies that end during the next outage.
@@ -166,6 +175,8 @@ impl Fixture {
         let from = now();
         if let Some(nats) = &mut self.nats_cluster {
             nats.inject_fault(nemesis, random, ttl)?;
+        } else if let Some(lossy) = &mut self.lossy {
+            lossy.lose_grants()?;
         } else if let Some(group) = &mut self.failover_group {
             group.fail_over(nemesis == Nemesis::ServerPause, random.fraction_of(ttl, 20..100))?;
         } else {
@@ -175,48 +186,6 @@ impl Fixture {
         }
         history.write(&Event::Disturbed { how: nemesis.name().to_owned(), from, to: now() });
         Ok(())
-    }
-}
-
-impl FailoverGroup {
-    /// Pauses or kills a primary until a replica is promoted. Once back, it also acts as a primary, for `overlap` or
-    /// until its cluster demotes it.
-    fn fail_over(&mut self, pause: bool, overlap: Duration) -> Result<(), Failure> {
-        let former = match self {
-            Self::Sentinel(sentinel) => sentinel.primary()?,
-            Self::Cluster(cluster) => cluster.primary()?,
-        };
-        let server = self.server(former);
-        if pause {
-            server.pause()?;
-        } else {
-            server.kill()?;
-        }
-
-        let primary = match self {
-            Self::Sentinel(sentinel) => sentinel.wait_for_promotion(former)?,
-            Self::Cluster(cluster) => cluster.wait_for_promotion(former)?,
-        };
-
-        let server = self.server(former);
-        if pause {
-            server.resume()?;
-        } else {
-            server.restart()?;
-        }
-
-        std::thread::sleep(overlap);
-        match self {
-            Self::Sentinel(sentinel) => sentinel.demote(former, primary),
-            Self::Cluster(cluster) => cluster.wait_for_resync(former),
-        }
-    }
-
-    fn server(&mut self, number: usize) -> &mut Server {
-        match self {
-            Self::Sentinel(sentinel) => &mut sentinel.servers[number],
-            Self::Cluster(cluster) => &mut cluster.nodes[number],
-        }
     }
 }
 

@@ -26,6 +26,7 @@ mod cancel;
 mod checker;
 mod client;
 mod coordinator;
+mod failover;
 mod final_pass;
 mod fixture;
 mod fork;

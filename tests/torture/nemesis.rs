@@ -36,8 +36,10 @@ pub(crate) enum Nemesis {
     RollingRestart,
     /// The leader is cut off from its cluster, while clients still reach it.
     Partition,
-    /// The server is killed, and started again without data.
+    /// The server is killed, and started again without data. The grace period is off.
     ServerForgets,
+    /// A restart or a failover loses grants, and the grace period is on.
+    DataLoss,
     /// The server removes records, because it needs memory for others.
     ServerEvicts,
     /// The server's wall clock is set back, by up to an hour.
@@ -63,7 +65,7 @@ pub(crate) enum Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) const ALL: [(Self, &str); 29] = [
+    pub(crate) const ALL: [(Self, &str); 30] = [
         (Self::Calm, "calm"),
         (Self::Kill, "kill"),
         (Self::KillTakeover, "kill-takeover"),
@@ -82,6 +84,7 @@ impl Nemesis {
         (Self::RollingRestart, "rolling-restart"),
         (Self::Partition, "partition"),
         (Self::ServerForgets, "server-forgets"),
+        (Self::DataLoss, "data-loss"),
         (Self::ServerEvicts, "server-evicts"),
         (Self::ClockBack, "clock-back"),
         (Self::ClockForward, "clock-forward"),
@@ -119,7 +122,8 @@ impl Nemesis {
             Self::ClusterRestart => "all servers crash and keep their data",
             Self::RollingRestart => "the servers are restarted one after another",
             Self::Partition => "the leader is cut off from its cluster, but not from its clients",
-            Self::ServerForgets => "the server crashes and loses its data",
+            Self::ServerForgets => "the server crashes and loses its data, without a grace period",
+            Self::DataLoss => "a restart or a failover loses grants",
             Self::ServerEvicts => "the server evicts records",
             Self::ClockBack => "the server's clock is set back, by up to an hour",
             Self::ClockForward => "the server's clock is set forward, by a lease and more",
@@ -143,7 +147,11 @@ impl Nemesis {
         matches!(self, Self::ServerPause | Self::ServerRestart | Self::ServerForgets | Self::ServerEvicts)
             || matches!(
                 self,
-                Self::AsyncCommitCrash | Self::ClusterRestart | Self::RollingRestart | Self::Partition
+                Self::AsyncCommitCrash
+                    | Self::ClusterRestart
+                    | Self::RollingRestart
+                    | Self::Partition
+                    | Self::DataLoss
             )
             || self.needs_clock()
             || self.needs_proxy()

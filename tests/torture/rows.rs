@@ -162,6 +162,10 @@ impl Row {
         if self.nemesis == Nemesis::KillTakeover {
             return Duration::from_secs(10);
         }
+        // No regular renewal may reveal the loss within a grace period.
+        if self.nemesis == Nemesis::DataLoss {
+            return Duration::from_secs(60);
+        }
         let tests_release =
             matches!(self.nemesis, Nemesis::Cancel | Nemesis::NoRuntime | Nemesis::Panic | Nemesis::Fork);
         // These stores have a minimum of two seconds.
@@ -196,7 +200,12 @@ impl Row {
     /// How long the clients keep working after the last fault. Between two restarts, a server is never up for long
     /// enough to show an orphan.
     pub(crate) fn quiet_time(self) -> Duration {
-        if self.resets_timers() { Duration::from_secs(5) } else { Duration::ZERO }
+        match self.nemesis {
+            _ if self.resets_timers() => Duration::from_secs(5),
+            // Longer than any grace period here, so that the lost keys get new holders.
+            Nemesis::DataLoss => Duration::from_secs(13),
+            _ => Duration::ZERO,
+        }
     }
 
     /// The lock delay of every locker.
@@ -221,6 +230,8 @@ impl Row {
             (_, Nemesis::Busy) => &[Failure],
             (_, Nemesis::Force) => &[Overlap, LostUpdate, FalseLoss],
             (_, nemesis) if nemesis.revokes_leases() => &[Overlap, LostUpdate, FalseLoss, Failure],
+            // A lost release leaves its lease behind.
+            (_, Nemesis::DataLoss) => &[Orphan, FalseLoss, Failure],
             (_, Nemesis::ClockBack) => &[],
             (_, Nemesis::ClockForwardDelay) => &[FalseLoss],
             (_, nemesis) if nemesis.needs_server() => &[FalseLoss, Failure],
@@ -376,7 +387,7 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 18] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 35] = [
+const SAMPLE: [&str; 36] = [
     "memory panic",
     "memory no-runtime",
     "memory busy",
@@ -386,6 +397,7 @@ const SAMPLE: [&str; 35] = [
     "redis cancel",
     "redis pause",
     "redis server-forgets",
+    "redis data-loss, shared, fast",
     "redis server-evicts",
     "redis calm",
     "postgres reply-lost, batched",
@@ -515,6 +527,14 @@ pub(crate) fn all() -> Vec<Row> {
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
         rows.push(row(StoreKind::Redis, nemesis, 6));
     }
+    for kind in
+        [StoreKind::Redis, StoreKind::Sentinel, StoreKind::Cluster, StoreKind::Postgres, StoreKind::Mysql]
+    {
+        // Only some of a cluster's primaries have a key.
+        let loss = row(kind, Nemesis::DataLoss, if kind == StoreKind::Cluster { 50 } else { 20 });
+        rows.extend([loss, Row { is_shared: true, is_fast: kind.has_edits(), ..loss }]);
+    }
+    rows.push(row(StoreKind::Quorum, Nemesis::DataLoss, 20));
     let crash = row(StoreKind::Postgres, Nemesis::AsyncCommitCrash, 6);
     rows.extend([
         crash,

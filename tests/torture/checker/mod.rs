@@ -104,7 +104,8 @@ impl Report {
     }
 
     /// What the run had to show, but did not: the required violations, a takeover after a kill, a success during an
-    /// outage, shared and combined grants, and enough grants. A store that is down most of the time needs longer for them.
+    /// outage, a lost lock, shared and combined grants, and enough grants. A store that is down most of the time needs
+    /// longer for them.
     pub(crate) fn missing_evidence(&self) -> Vec<String> {
         let rules = self
             .row
@@ -119,6 +120,7 @@ impl Report {
         let lacks_prompt_takeover = self.row.nemesis == Nemesis::KillTakeover
             && self.takeovers.iter().all(|time| *time > takeover::MAX_RECOVERY_TIME);
         let lacks_late_success = self.row.nemesis == Nemesis::Outage && self.late_successes == 0;
+        let lacks_loss = self.row.nemesis == Nemesis::DataLoss && self.losses == 0;
         let lacks_sharing = self.row.is_shared && self.shared_grants == 0;
         let combines_joins = self.row.is_shared && self.row.is_batched && !self.row.has_tenants;
         let lacks_combining = combines_joins && self.combined_grants == 0;
@@ -127,6 +129,7 @@ impl Report {
             .chain(lacks_takeover.then(|| "a takeover".to_owned()))
             .chain(lacks_prompt_takeover.then(|| "a takeover before the expiry".to_owned()))
             .chain(lacks_late_success.then(|| "a success during an outage".to_owned()))
+            .chain(lacks_loss.then(|| "a lost lock".to_owned()))
             .chain(lacks_sharing.then(|| "a shared key".to_owned()))
             .chain(lacks_combining.then(|| "two joins in one write".to_owned()))
             .chain((self.grants < MIN_GRANTS).then(|| format!("{MIN_GRANTS} grants")))
