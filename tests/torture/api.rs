@@ -177,7 +177,7 @@ async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Re
         // A guard's owner stops too, or its interval would outlast the loss.
         tokio::select! {
             () = tokio::time::sleep(call.work_time) => {}
-            _ = held.lost(), if !stops_by_itself => {}
+            () = held.lost(), if !stops_by_itself => {}
         }
         if !held.is_held() && stops_by_itself {
             // If the lock was lost just now, the body ends here.

@@ -364,6 +364,16 @@ fn nats_cluster_rows() -> impl Iterator<Item = Row> {
     elections.into_iter().chain(network).chain(others)
 }
 
+fn data_loss_rows() -> impl Iterator<Item = Row> {
+    use StoreKind::{Cluster, Mysql, Postgres, Quorum, Redis, Sentinel};
+    let rows = [Redis, Sentinel, Cluster, Postgres, Mysql].into_iter().flat_map(|kind| {
+        // Only some of a cluster's primaries have a key.
+        let loss = row(kind, Nemesis::DataLoss, if kind == Cluster { 50 } else { 20 });
+        [loss, Row { is_shared: true, is_fast: kind.has_edits(), ..loss }]
+    });
+    rows.chain([row(Quorum, Nemesis::DataLoss, 20)])
+}
+
 /// Runs in which clients run jobs. Each implementation of the release gets an outage that outlasts the lease.
 const JOB_ROWS: [(StoreKind, Nemesis, u64); 18] = [
     (StoreKind::Sqlite, Nemesis::Cancel, 2),
@@ -527,14 +537,7 @@ pub(crate) fn all() -> Vec<Row> {
     for nemesis in [Nemesis::ServerForgets, Nemesis::ServerEvicts] {
         rows.push(row(StoreKind::Redis, nemesis, 6));
     }
-    for kind in
-        [StoreKind::Redis, StoreKind::Sentinel, StoreKind::Cluster, StoreKind::Postgres, StoreKind::Mysql]
-    {
-        // Only some of a cluster's primaries have a key.
-        let loss = row(kind, Nemesis::DataLoss, if kind == StoreKind::Cluster { 50 } else { 20 });
-        rows.extend([loss, Row { is_shared: true, is_fast: kind.has_edits(), ..loss }]);
-    }
-    rows.push(row(StoreKind::Quorum, Nemesis::DataLoss, 20));
+    rows.extend(data_loss_rows());
     let crash = row(StoreKind::Postgres, Nemesis::AsyncCommitCrash, 6);
     rows.extend([
         crash,
