@@ -48,7 +48,7 @@ pub struct Finding {
     /// certificate is not verified. Such a finding is logged as a warning whatever its level, and is one of
     /// [`Locker::warnings`](crate::Locker::warnings).
     pub is_urgent: bool,
-    /// Whether whoever sets up the store should know of it, although it may be intended and limits no guarantee.
+    /// Whether it is only for whoever sets up the store, because it may be intended or is the server's default.
     pub is_for_setup: bool,
     /// Whether it names a setting that has no effect, and so may be misspelt.
     pub is_ignored_setting: bool,
