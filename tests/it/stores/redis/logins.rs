@@ -88,3 +88,14 @@ async fn a_quorum_error_is_retryable_while_a_majority_can_recover() {
     servers[2].kill();
     retryable_error(acquire().await);
 }
+
+#[tokio::test]
+async fn a_password_without_a_colon_is_explained() {
+    let server = Server::start_with_port(&[]);
+    let url = format!("redis://hunter2@127.0.0.1:{}", server.port());
+    server.execute(&["CONFIG", "SET", "requirepass", "hunter2"]);
+
+    let text = permanent_error(RedisOptions::new().connect(&url).await);
+    assert!(text.contains("`redis://:PASSWORD@HOST`") && !text.contains("hunter2"), "{text}");
+    Locker::connect(&url.replace("hunter2@", ":hunter2@")).await.unwrap();
+}
