@@ -353,3 +353,24 @@ async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
     tokio::time::sleep(keep).await;
     must_acquire(&store, &careful).await;
 }
+
+#[tokio::test]
+async fn the_last_token_is_granted_once() {
+    const MAX_TOKEN: u64 = (1 << 53) - 1;
+    let server = Server::start(&[]);
+    let (first, second) = (Locker::new(server.store().await), Locker::new(server.store().await));
+    let token = (MAX_TOKEN - 1).to_string();
+    server.execute(&["HSET", "lockattr:k", "lockattr", &token, "owner", "", "expires", "-1"]);
+    let last = first.lock("k").acquire().await.unwrap();
+    assert_eq!(last.token().get(), MAX_TOKEN);
+
+    // A release grants the key to a queued waiter by another script.
+    let waiter = tokio::spawn(second.lock("k").wait(TTL).acquire());
+    while !server.query::<bool>(&["HEXISTS", "lockattr:k", "queue"]) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    last.release().await.unwrap();
+    for error in [waiter.await.unwrap().unwrap_err(), first.lock("k").acquire().await.unwrap_err()] {
+        assert!(error.to_string().contains("token"), "{error}");
+    }
+}
