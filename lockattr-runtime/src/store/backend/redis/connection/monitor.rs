@@ -103,6 +103,10 @@ impl ServerMonitor for Monitor {
             }
             let mut one_per_marker = BTreeMap::new();
             for lease in leases {
+                // An unreachable server must not hide that the request is invalid.
+                if occasion == Occasion::BeforeRequest {
+                    self.node.check_lock_delay(lease)?;
+                }
                 let node = self.known_node(lease).map(|node| Arc::as_ptr(&node).addr());
                 // Without a slot map, any two keys may be on different nodes.
                 one_per_marker.insert((node.ok_or(&lease.key), prefix(lease)), *lease);
