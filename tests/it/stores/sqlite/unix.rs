@@ -177,3 +177,29 @@ async fn waiters_are_notified_after_their_directory_was_replaced() {
     assert_eq!(holder.release(&job, None).await.unwrap(), Released::Released);
     wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "needs root for a mount namespace; run by ci/full.sh --all"]
+async fn the_lone_mounted_file_of_a_container_is_refused() {
+    const MOUNTED: &str = "LOCKATTR_TEST_MOUNTED";
+    let Ok(path) = std::env::var(MOUNTED) else {
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().join("locks.db");
+        create_lock_file(&path).await;
+        let script = r#"mount --bind "$LOCKATTR_TEST_MOUNTED" "$LOCKATTR_TEST_MOUNTED" && exec "$@""#;
+        let mut child = Command::new("unshare");
+        child.args(["--mount", "sh", "-c", script, "sh"]).arg(std::env::current_exe().unwrap());
+        let output = child.args(["--ignored", "the_lone_mounted_file"]).env(MOUNTED, path).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
+        return;
+    };
+    assert_open_fails(Path::new(&path), "mount the directory").await;
+
+    let pool = sqlx::SqlitePool::connect_lazy(&format!("sqlite:{path}")).unwrap();
+    let text = SqliteStore::beside(&pool).await.unwrap_err().to_string();
+    assert!(text.contains("mount the directory") && text.contains("plus `.locks`"), "{text}");
+    let beside = format!("{path}.locks");
+    assert!(!Path::new(&beside).exists());
+    SqliteStore::open(beside).await.unwrap();
+}
