@@ -280,3 +280,34 @@ async fn a_permit_that_is_freed_while_a_rejection_is_on_its_way_wakes_the_waiter
         drop(tokio::time::timeout(SECOND / 20, waiter).await.expect("it is woken").unwrap().unwrap());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_has_timed_out_blocks_no_reader() {
+    for (keys, wait) in [(&["k"][..], SECOND), (&["k"], 10 * SECOND), (&["a", "k"], 4 * SECOND)] {
+        let store = store();
+        let [readers, writers] = [1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
+        let read = || readers.lock_many(keys.iter().copied()).read(true).acquire();
+        let _first = read().await.expect("it is free");
+
+        let writer = tokio::spawn(writers.lock_many(keys.iter().copied()).wait(wait).acquire());
+        tokio::time::sleep(wait.saturating_sub(SECOND / 10)).await;
+        assert!(read().await.expect_err("a writer waits").is_busy());
+        assert!(writer.await.expect("it does not panic").expect_err("it is read").is_busy());
+        tokio::time::sleep(SECOND / 50).await;
+        drop(read().await.expect("the barrier has ended with the wait"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_times_out_leaves_the_barrier_of_another() {
+    let store = store();
+    let [readers, hasty, patient] =
+        [1, 2, 3].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
+    let _first = readers.lock("k").read(true).acquire().await.expect("it is free");
+    tokio::spawn(patient.lock("k").wait(6 * SECOND).acquire());
+    assert!(hasty.lock("k").wait(SECOND).acquire().await.expect_err("it is read").is_busy());
+    for _ in 0..45 {
+        assert!(readers.lock("k").read(true).acquire().await.expect_err("a writer still waits").is_busy());
+        tokio::time::sleep(SECOND / 10).await;
+    }
+}
