@@ -54,7 +54,8 @@ pub(crate) fn parse_duration(name: &str, expr: &Expr) -> Result<OptionValue, Str
             if matches!(negative.op, UnOp::Neg(_))
                 && matches!(unwrap_groups(&negative.expr), Expr::Lit(_)) =>
         {
-            Err(format!("`{name}` must not be negative"))
+            let advice = if name == "wait" { "; for no limit, use `wait = \"forever\"`" } else { "" };
+            Err(format!("`{name}` must not be negative{advice}"))
         }
         _ => Ok(OptionValue::Expr(Box::new(expr.clone()))),
     }
@@ -137,7 +138,8 @@ fn parse_duration_with_units(name: &str, text: &str) -> Result<Duration, String>
                     "once_per" => {
                         "`once_per = \"1d\"`; months need a schedule, such as `\"@monthly\"`".to_owned()
                     }
-                    "expires" | "wait" => format!("`{name} = \"500ms\"`"),
+                    "expires" => "`expires = \"500ms\"`".to_owned(),
+                    "wait" => "`wait = \"500ms\"`; for no limit, use `wait = \"forever\"`".to_owned(),
                     _ => format!("`{name} = \"30m\"`"),
                 };
                 return Err(format!(
