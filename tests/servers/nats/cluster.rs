@@ -49,7 +49,7 @@ impl NatsCluster {
     /// The URL of the bucket, through these servers or proxies.
     pub fn url_at(addresses: impl Iterator<Item = SocketAddr>) -> String {
         let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
-        format!("nats://{}/locks", addresses.join(","))
+        format!("nats://{}/locks?allow_old_cluster=true", addresses.join(","))
     }
 
     pub fn url(&self) -> String {

@@ -53,8 +53,8 @@ async fn connect_waits_while_a_new_bucket_is_missing_or_silent() {
 async fn too_few_and_too_many_replicas_are_explained() {
     let cluster = tokio::task::spawn_blocking(NatsCluster::start).await.unwrap().unwrap();
     let create = async |replicas: u32| {
-        let url = format!("nats://{}/of{replicas}", cluster.nodes[0].endpoint.address());
-        NatsOptions::new().migrate(true).replicas(replicas).connect(&url).await
+        let url = format!("nats://{}/of{replicas}?sync_interval=always", cluster.nodes[0].endpoint.address());
+        NatsOptions::new().migrate(true).replicas(replicas).allow_old_cluster(true).connect(&url).await
     };
     for (replicas, is_warned) in [(1, true), (3, false)] {
         let audit = create(replicas).await.unwrap().audit().await.unwrap();

@@ -3,8 +3,8 @@
 use lockattr::lease::Acquired;
 use lockattr::store::{NatsStore, Store, StoreError};
 
-use super::connect;
-use crate::servers::nats::Nats;
+use super::{connect, stream_info};
+use crate::servers::nats::{Nats, create_bucket};
 use crate::servers::{Server, free_port};
 use crate::stores::common::{eventually, lease, must_acquire, permanent_error};
 
@@ -13,14 +13,15 @@ async fn a_missing_bucket_names_the_domain_before_it_advises_a_second_bucket() {
     let link = format!("127.0.0.1:{}", free_port().unwrap());
     let hub = Nats::with(&format!("leafnodes {{ listen: {link} }}")).jetstream("domain: hub");
     let hub = Server::start(hub).unwrap();
-    must_acquire(&connect(&hub).await, &lease("job")).await;
+    let on_hub = NatsStore::connect(&format!("{}&domain=hub", hub.url())).await.unwrap();
+    must_acquire(&on_hub, &lease("job")).await;
     let leaf = Nats::with(&format!("leafnodes {{ remotes: [{{ url: \"nats://{link}\" }}] }}"));
     let leaf = Server::start(leaf.jetstream("domain: edge")).unwrap();
     let open =
         async |rest: &str| NatsStore::connect(&format!("nats://{}/{rest}", leaf.endpoint.address())).await;
 
     let text = permanent_error(open("locks").await);
-    let places = ["`edge`", "`domain=`", "`lockattr_migrate=true&replicas=1`"].map(|words| text.find(words));
+    let places = ["`edge`", "`domain=`", "`domain=edge&lockattr_migrate=true`"].map(|words| text.find(words));
     assert!(places[0].is_some() && places.is_sorted(), "{text}");
 
     let store = eventually(async || open("locks?domain=hub").await.map_err(StoreError::refused)).await;
@@ -29,26 +30,30 @@ async fn a_missing_bucket_names_the_domain_before_it_advises_a_second_bucket() {
     assert!(!text.contains("`edge`"), "{text}");
 }
 
-#[cfg(target_os = "linux")]
-#[test]
-fn creating_a_bucket_in_an_unnamed_domain_logs_a_warning() {
-    // The store logs on its own thread, so this needs the global subscriber, and a process for it.
-    const URL_VAR: &str = "LOCKATTR_TEST_URL";
-    if let Ok(url) = std::env::var(URL_VAR) {
-        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-        tokio::runtime::Runtime::new().unwrap().block_on(NatsStore::connect(&url)).unwrap();
-        return;
-    }
-
+#[tokio::test]
+async fn a_bucket_is_created_only_in_a_named_domain() {
     let server = Server::start(Nats::default().jetstream("domain: edge")).unwrap();
-    for (rest, count) in [("a?", 1), ("a?", 0), ("b?domain=edge&", 0)] {
-        let url = format!("nats://{}/{rest}lockattr_migrate=true", server.endpoint.address());
-        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-        child.args(["--nocapture", "creating_a_bucket_in_an_unnamed_domain"]).env(URL_VAR, url);
+    let text = permanent_error(NatsStore::connect(&server.url()).await);
+    assert!(text.contains("two holders") && text.contains("`domain=edge&"), "{text}");
+    assert!(stream_info(server.endpoint.address())["error"].is_object());
 
-        let output = child.output().unwrap();
-        let log = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{log}");
-        assert_eq!(log.matches("domain is `edge`").count(), count, "{rest}: {log}");
-    }
+    let named = NatsStore::connect(&format!("{}&domain=edge", server.url())).await.unwrap();
+    must_acquire(&named, &lease("job")).await;
+    // An existing bucket needs no domain.
+    let response = connect(&server).await.acquire(&lease("job")).await.unwrap();
+    assert!(matches!(response, Acquired::Taken { .. }));
+}
+
+#[tokio::test]
+async fn a_leaf_without_a_domain_creates_no_second_bucket() {
+    let link = format!("127.0.0.1:{}", free_port().unwrap());
+    let hub = Server::start(Nats::with(&format!("leafnodes {{ listen: {link} }}"))).unwrap();
+    connect(&hub).await;
+    let leaf = format!("server_name: edge\nleafnodes {{ remotes: [{{ url: \"nats://{link}\" }}] }}");
+    let leaf = Server::start(Nats::with(&leaf)).unwrap();
+
+    let text = permanent_error(NatsStore::connect(&leaf.url()).await);
+    assert!(text.contains("leaf node") && text.contains("nats kv add locks"), "{text}");
+    create_bucket(leaf.endpoint.address(), "locks", "").unwrap();
+    connect(&leaf).await;
 }

@@ -11,6 +11,7 @@ mod logins;
 mod permissions;
 mod replicas;
 mod topologies;
+mod versions;
 
 use std::net::SocketAddr;
 

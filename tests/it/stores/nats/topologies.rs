@@ -25,7 +25,9 @@ async fn storage(name: String) -> NatsStore {
 
     create_replicated_bucket(addresses[0], &bucket).unwrap();
     let hosts = addresses.map(|address| address.to_string()).join(",");
-    NatsStore::connect(&format!("nats://{hosts}/{bucket}?sync_interval=always")).await.unwrap()
+    NatsStore::connect(&format!("nats://{hosts}/{bucket}?sync_interval=always&allow_old_cluster=true"))
+        .await
+        .unwrap()
 }
 
 lockattr::conformance! {
