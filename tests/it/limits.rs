@@ -1,4 +1,5 @@
-//! A process that runs out of threads or descriptors for a moment recovers. Each case runs in a process of its own.
+//! Huge files are refused, and a process that runs out of threads or descriptors for a moment recovers. Each case of
+//! the latter runs in a process of its own.
 #![allow(unsafe_code, reason = "changing the user or the environment is unsafe")]
 
 use std::fs::{self, File};
@@ -93,4 +94,29 @@ async fn time_zones_and_the_journal_survive_the_descriptor_limit() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     berlin().unwrap();
     assert!(locker.lock("k").run(async |_| has_journal()).await.unwrap());
+}
+
+#[tokio::test]
+async fn a_huge_file_in_a_url_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(17 << 20).unwrap();
+    let address = format!("127.0.0.1:{}", crate::servers::free_port().unwrap());
+
+    for (is_enabled, url) in [
+        (cfg!(feature = "redis-tls"), "rediss://ADDRESS?ca="),
+        (cfg!(feature = "redis-tls"), "rediss://ADDRESS?cert="),
+        (cfg!(feature = "etcd-tls"), "etcds://ADDRESS?ca="),
+        (cfg!(feature = "nats"), "nats+tls://ADDRESS/locks?ca="),
+        (cfg!(feature = "nats"), "nats://ADDRESS/locks?creds="),
+        (cfg!(feature = "mongodb"), "mongodb://ADDRESS/app?tlsCAFile="),
+        (cfg!(feature = "mongodb"), "mongodb://ADDRESS/app?tlsCertificateKeyFile="),
+        (cfg!(feature = "s3"), "s3://id:secret@locks?endpoint=https://ADDRESS&ca="),
+        (cfg!(feature = "dynamodb"), "dynamodb://id:secret@locks?region=local&endpoint=https://ADDRESS&ca="),
+    ] {
+        if is_enabled {
+            let url = format!("{}{}", url.replace("ADDRESS", &address), file.path().display());
+            let error = Locker::connect(&url).await.unwrap_err();
+            assert!(error.to_string().contains("16 MiB") && !error.is_retryable(), "{url}: {error}");
+        }
+    }
 }

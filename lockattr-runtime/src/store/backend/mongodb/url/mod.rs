@@ -9,6 +9,7 @@ use super::error;
 use super::options::MongoDbOptions;
 use crate::error::{LockError, Step, StoreError, setup_error};
 use crate::rt::keeper::Keeper;
+use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::password_file;
 use crate::store::support::url::{
     extract_lockattr_parameters, is_alphanumeric_or, split, unknown_or_invalid_parameter_error,
@@ -87,16 +88,17 @@ pub(super) async fn resolve_client_options(url: ConnectionString) -> Result<Clie
     }
 }
 
-/// Checks that the TLS files can be opened. Otherwise the driver would report a missing client certificate as a broken
-/// connection.
+/// Checks that the TLS files can be opened, and are not huge. Otherwise the driver would report a missing client
+/// certificate as a broken connection.
 pub(super) fn check_tls_files(settings: &ClientOptions) -> Result<(), String> {
     let Some(Tls::Enabled(options)) = &settings.tls else { return Ok(()) };
     for (name, path) in
         [("tlsCAFile", &options.ca_file_path), ("tlsCertificateKeyFile", &options.cert_key_file_path)]
     {
-        if let Some(Err(error)) = path.as_ref().map(std::fs::File::open) {
-            return Err(format!("cannot read the file in `{name}=`: {error}"));
-        }
+        let Some(path) = path else { continue };
+        reject_huge_file(path)
+            .and_then(|()| std::fs::File::open(path).map_err(|error| error.to_string()))
+            .map_err(|why| format!("cannot read the file in `{name}=`: {why}"))?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use async_nats::{Auth, AuthError, ConnectOptions};
 use nkeys::KeyPair;
 
 use crate::rt::sync::Mutex;
+use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::renewed_files::read_off_keeper;
 
 pub(crate) struct Creds {
@@ -38,7 +39,7 @@ pub(super) fn driver_options(path: &str, has_connected: Arc<AtomicBool>) -> Resu
     let unreadable = |error: io::Error| format!("cannot read the file in `creds=`: {error}");
     // The process may change its directory later.
     let path: Arc<Path> = path::absolute(path).map_err(unreadable)?.into();
-    let accepted = parse(&fs::read_to_string(&path).map_err(unreadable)?)
+    let accepted = parse(&read(&path).map_err(unreadable)?)
         .ok_or("the file in `creds=` lacks a user's JWT and NKey seed")?;
 
     let logins = Arc::new(Mutex::new(Logins { accepted, on_trial: None, has_connected }));
@@ -49,10 +50,14 @@ pub(super) fn driver_options(path: &str, has_connected: Arc<AtomicBool>) -> Resu
     }))
 }
 
+fn read(path: &Path) -> io::Result<String> {
+    reject_huge_file(path).map_err(io::Error::other)?;
+    fs::read_to_string(path)
+}
+
 async fn sign(path: Arc<Path>, logins: Arc<Mutex<Logins>>, nonce: Vec<u8>) -> Auth {
     // Opening a pipe again would block.
-    let current =
-        read_off_keeper(move || parse(&path.is_file().then(|| fs::read_to_string(&path))?.ok()?)).await;
+    let current = read_off_keeper(move || parse(&path.is_file().then(|| read(&path))?.ok()?)).await;
 
     let Logins { accepted, on_trial, has_connected } = &mut *logins.lock();
     match (on_trial.take(), has_connected.swap(false, Ordering::Relaxed)) {
