@@ -2,6 +2,8 @@
 
 mod access;
 mod kubeconfigs;
+mod oversized;
+mod plain_http;
 mod plugins;
 mod responses;
 mod restores;

@@ -37,16 +37,6 @@ pub(super) async fn listen(routes: axum::Router, user: &str) -> (String, [tempfi
 }
 
 #[tokio::test]
-async fn credentials_over_plain_http_are_a_warning() {
-    for (user, warnings) in [("", 0), ("token: hunter2", 1)] {
-        let (url, _kubeconfig) = listen(axum::Router::new(), user).await;
-        let locker = lockattr::Locker::connect(&url).await.unwrap();
-        let about_tls = locker.warnings().into_iter().filter(|warning| warning.text.contains("TLS"));
-        assert_eq!(about_tls.count(), warnings, "{user}");
-    }
-}
-
-#[tokio::test]
 async fn an_old_server_is_rejected() {
     let text = permanent_error(connect(StatusCode::OK, r#"{"minor": "24+"}"#).await);
     assert!(text.contains("1.25 or later"), "{text}");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kube_client::Config;
 
 use super::connection::Connection;
+use super::error::WITHHELD_CREDENTIALS;
 use crate::error::StoreError;
 use crate::store::contract::{Audit, Finding, Level};
 
@@ -27,16 +28,8 @@ pub(super) async fn check_server_version(connection: &Arc<Connection>) -> Result
 }
 
 pub(super) fn insecure_connection_warning(config: &Config) -> Option<&'static str> {
-    if config.cluster_url.scheme_str() != Some("http") {
-        let text = "TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig";
-        return config.accept_invalid_certs.then_some(text);
-    }
-    let user = &config.auth_info;
-    let has_secret = user.token.is_some() || user.token_file.is_some() || user.password.is_some();
-    (has_secret || user.exec.is_some() || user.auth_provider.is_some()).then_some(
-        "the kubeconfig's credentials are sent without TLS, which kubectl would not do; use an `https:` server, or \
-         remove the credentials",
-    )
+    (config.accept_invalid_certs && config.cluster_url.scheme_str() != Some("http"))
+        .then_some("TLS verification is disabled; remove `insecure-skip-tls-verify` from the kubeconfig")
 }
 
 pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreError> {
@@ -44,6 +37,7 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     if !check_server_version(connection).await? {
         notes.push("the version was not checked: locks need Kubernetes 1.25 or later");
     }
+    notes.extend(connection.withholds_credentials.then_some(WITHHELD_CREDENTIALS));
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
     findings.extend(
         insecure_connection_warning(connection.config()).map(|text| Finding::new(Level::P2, text).urgent()),

@@ -5,42 +5,56 @@ use std::time::Duration;
 
 use kube_client::Error;
 use kube_client::client::{AuthError, RustlsTlsError};
-use kube_client::config::{Kubeconfig, KubeconfigError, LoadDataError};
+use kube_client::config::{Context, Kubeconfig, KubeconfigError, LoadDataError};
 
 use crate::error::StoreError;
 
 /// How long to wait before retrying after a 401 or 429 response that has no `Retry-After` header.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
+pub(super) const WITHHELD_CREDENTIALS: &str = "the kubeconfig's credentials are not sent to a remote `http:` server; if it needs \
+                                               them, use `https:` in `server`";
+
 /// How error messages refer to the selected cluster and user.
 pub(super) struct ClusterAndUserDescriptions {
     pub(super) cluster: String,
     pub(super) user: String,
+    /// Whether the user has credentials that are not sent, because the connection has no TLS.
+    pub(super) withholds_credentials: bool,
 }
 
 impl ClusterAndUserDescriptions {
     pub(super) fn from_kubeconfig(file: &Kubeconfig) -> Self {
-        let named = file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref());
-        let context = named.and_then(|named| named.context.clone()).unwrap_or_default();
+        let context = selected_context(file).cloned().unwrap_or_default();
         Self {
             cluster: format!("the kubeconfig's cluster `{}`", context.cluster),
             user: format!("the kubeconfig's user `{}`", context.user.unwrap_or_default()),
+            withholds_credentials: false,
         }
     }
 
     pub(super) fn in_cluster() -> Self {
-        Self { cluster: "the pod's cluster".to_owned(), user: "the pod's service account".to_owned() }
+        Self {
+            cluster: "the pod's cluster".to_owned(),
+            user: "the pod's service account".to_owned(),
+            withholds_credentials: false,
+        }
     }
 }
 
-pub(super) fn status_error(status: u16, message: &str) -> StoreError {
+pub(super) fn selected_context(file: &Kubeconfig) -> Option<&Context> {
+    file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref())?.context.as_ref()
+}
+
+pub(super) fn status_error(status: u16, message: &str, withholds_credentials: bool) -> StoreError {
     let text = format!("the API server returned {status}: {message}");
+    let denied = |advice| denial_error(&text, advice, withholds_credentials);
     match status {
         // Suggest a retry delay, because the server also returns 401 while its authenticator is unavailable.
-        401 => StoreError::refused(format!("{text}; check the token or client certificate; if one inside the kubeconfig has expired, renew it, and restart this process"))
+        401 => denied("check the token or client certificate; if one inside the kubeconfig has expired, renew it, and restart this process")
             .not_retryable()
             .with_retry_after(DEFAULT_RETRY_AFTER),
-        403 => StoreError::refused(format!("{text}; check the namespace's Role and quota")).lasting(),
+        403 => denied("check the namespace's Role and quota").lasting(),
         400 | 404 | 405 | 413 | 415 | 422 => StoreError::refused(text).lasting(),
         410 => StoreError::refused(text),
         429 => StoreError::refused(
@@ -53,15 +67,19 @@ pub(super) fn status_error(status: u16, message: &str) -> StoreError {
 
 /// The error for a 403 response from a server that does not report itself as ready, and so may not have loaded its
 /// Roles yet.
-pub(super) fn server_not_ready_error(message: &str) -> StoreError {
-    StoreError::refused(format!(
-        "the API server returned 403 and may still be starting: {message}; if this persists, check the namespace's Role"
-    ))
+pub(super) fn server_not_ready_error(message: &str, withholds_credentials: bool) -> StoreError {
+    let text = format!("the API server returned 403 and may still be starting: {message}");
+    denial_error(&text, "if this persists, check the namespace's Role", withholds_credentials)
+}
+
+fn denial_error(text: &str, advice: &str, withholds_credentials: bool) -> StoreError {
+    let advice = if withholds_credentials { WITHHELD_CREDENTIALS } else { advice };
+    StoreError::refused(format!("{text}; {advice}"))
 }
 
 pub(super) fn kubeconfig_error_message(
     error: &KubeconfigError,
-    ClusterAndUserDescriptions { cluster, user }: &ClusterAndUserDescriptions,
+    ClusterAndUserDescriptions { cluster, user, .. }: &ClusterAndUserDescriptions,
 ) -> String {
     // Do not show the file's path, because the value may be a private key that was pasted into the wrong field.
     let unloadable = |entry: &str, field: &str, cause: &LoadDataError| match cause {
@@ -86,7 +104,7 @@ pub(super) fn kubeconfig_error_message(
 
 fn tls_error_message(
     error: &RustlsTlsError,
-    ClusterAndUserDescriptions { cluster, user }: &ClusterAndUserDescriptions,
+    ClusterAndUserDescriptions { cluster, user, .. }: &ClusterAndUserDescriptions,
 ) -> String {
     match error {
         // `InvalidCertificate` here is about our client certificate, although the TLS library uses the same error for
@@ -124,7 +142,7 @@ fn tls_error_message(
 }
 
 pub(super) fn driver_error(error: &Error, entries: &ClusterAndUserDescriptions) -> StoreError {
-    let ClusterAndUserDescriptions { cluster, user } = entries;
+    let ClusterAndUserDescriptions { cluster, user, .. } = entries;
     let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
     let cause = causes().last().map(ToString::to_string).unwrap_or_default();
     let permanent = match error {

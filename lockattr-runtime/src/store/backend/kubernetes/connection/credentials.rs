@@ -13,6 +13,7 @@ use kube_client::Config;
 use kube_client::config::{AuthInfo, ExecConfig, ExecInteractiveMode};
 
 use crate::error::StoreError;
+use crate::store::backend::kubernetes::yaml;
 
 /// How many seconds before their expiry credentials are refreshed.
 const REFRESH_MARGIN_SECS: i64 = 60;
@@ -88,7 +89,7 @@ impl Credentials {
     }
 
     fn parse_plugin_output(output: &[u8]) -> Option<Self> {
-        let output: Value = serde_saphyr::from_slice(output).ok()?;
+        let output: Value = serde_saphyr::from_slice_with_options(output, yaml::options()).ok()?;
         let status = output["status"].as_object()?;
         let field = |name: &str| status.get(name)?.as_str().filter(|text| !text.is_empty());
         let pem = |name: &str| field(name).map(str::to_owned);

@@ -29,6 +29,7 @@ pub(super) struct Connection {
     pub(super) clock: ServerClock,
     clients: Arc<ClientCache>,
     pub(super) dispatcher: Dispatcher,
+    pub(super) withholds_credentials: bool,
 }
 
 pub(super) struct Response {
@@ -36,16 +37,17 @@ pub(super) struct Response {
     pub(super) body: Value,
     pub(super) date: Option<Timestamp>,
     retry_after: Option<Duration>,
+    withholds_credentials: bool,
 }
 
 impl Response {
     pub(super) fn success_body(&self) -> Result<&Value, StoreError> {
         match self.status {
             200..=202 if self.body.is_object() => Ok(&self.body),
-            status => Err(match (status_error(status, self.error_message()), self.retry_after) {
-                (error, Some(delay)) => error.with_retry_after(delay),
-                (error, None) => error,
-            }),
+            status => {
+                let error = status_error(status, self.error_message(), self.withholds_credentials);
+                Err(self.retry_after.into_iter().fold(error, StoreError::with_retry_after))
+            }
         }
     }
 
@@ -66,8 +68,14 @@ impl Connection {
         #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
         rustls::crypto::ring::default_provider().install_default().ok();
         config.default_retry = false;
+        let withholds_credentials = entries.withholds_credentials;
         let clients = Arc::new(ClientCache::new(config, entries));
-        Self { clock: ServerClock::default(), clients, dispatcher: Dispatcher::new(CONCURRENCY_LIMITS) }
+        Self {
+            clock: ServerClock::default(),
+            clients,
+            dispatcher: Dispatcher::new(CONCURRENCY_LIMITS),
+            withholds_credentials,
+        }
     }
 
     pub(super) fn config(&self) -> &Config {
@@ -107,7 +115,10 @@ impl Connection {
                     // Roles. Check its readiness to distinguish that from a missing permission.
                     let readiness = this.send_once(&client, &Method::GET, "/readyz", "").await;
                     if readiness.ok().is_none_or(|readiness| matches!(readiness.status, 403 | 500..)) {
-                        return Err(server_not_ready_error(response.error_message()));
+                        return Err(server_not_ready_error(
+                            response.error_message(),
+                            this.withholds_credentials,
+                        ));
                     }
                     this.send_once(&client, &method, &path, &body).await
                 }
@@ -143,7 +154,13 @@ impl Connection {
                 .or_else(|| time(header::RETRY_AFTER)?.duration_since(date?).try_into().ok());
 
             let body = serde_json::from_slice(&body.collect_bytes().await.map_err(StoreError::unknown)?);
-            Ok(Response { status: head.status.as_u16(), body: body.unwrap_or_default(), date, retry_after })
+            Ok(Response {
+                status: head.status.as_u16(),
+                body: body.unwrap_or_default(),
+                date,
+                retry_after,
+                withholds_credentials: self.withholds_credentials,
+            })
         };
 
         let reconnect = || self.clients.spawn_pool_replacement(client);
