@@ -137,6 +137,10 @@ async fn every_query_matches_the_exported_series() {
     let failing = locker.lock("mail").metrics_name("mail");
     tokio::spawn(failing.lead_forever(async |_| Err("it fails")));
 
+    let down = FaultStore::new(MemoryStore::new());
+    down.faults().always(Verb::Acquire, Fault::Refuse);
+    tokio::spawn(Locker::simulated(down, &SimMachine::new(2)).lock("down").wait(60 * MINUTE).acquire());
+
     let mut scrapes = Vec::new();
     for round in 0..2 {
         play_faults(&locker, &store.faults(), round).await;
