@@ -24,7 +24,7 @@ alerting_rules() {
     sed s/1620/105/g "$rules" >"$temporary/hourly_rules.yml"
     sed -E 's/\{(scheduled_job|template)=/{namespace="production", \1=/' "$rules" >"$temporary/production_rules.yml"
     cp tests/alerts/{hourly,production}_job.yml "$temporary"
-    promtool test rules tests/alerts/{locks,outages,elections,jobs}.yml "$temporary"/{hourly,production}_job.yml
+    promtool test rules tests/alerts/{locks,abandoned,outages,elections,jobs,failed_job}.yml "$temporary"/{hourly,production}_job.yml
 }
 
 step "build tools" 600 build_tools

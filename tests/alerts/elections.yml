@@ -45,6 +45,21 @@ tests:
     promql_expr_test:
       - { expr: 'max_over_time(ALERTS{alertname="NoLeader", alertstate="firing"}[20m])', eval_time: 20m }
 
+  - name: a scrape at 17m sees one short term of a failing leader, which is mended at 25m
+    interval: 1m
+    input_series:
+      - series: lockattr_candidates{instance="a", job="shop", template="outbox"}
+        values: 1+0x40
+      - series: lockattr_leader{instance="a", job="shop", template="outbox"}
+        values: 1+0x9 0+0x6 1 0+0x6 1+0x15
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="NoLeader", alertstate="firing"}[9m30s]) == bool 10
+        eval_time: 24m
+        exp_samples:
+          - { labels: '{alertname="NoLeader", alertstate="firing", job="shop", severity="critical", template="outbox"}', value: 1 }
+    alert_rule_test:
+      - { alertname: NoLeader, eval_time: 31m }
+
   - name: staging's leader does not hide production's outage
     interval: 1m
     input_series:

@@ -32,6 +32,8 @@ tests:
   - name: a loss before an instance's first scrape
     interval: 1m
     input_series:
+      - { series: 'up{instance="old", job="shop"}', values: 1x20 }
+      - { series: 'up{instance="a", job="shop"}', values: _x10 1x10 }
       - series: lockattr_lost_total{instance="a", job="shop", cause="expired"}
         values: _x10 1+0x10
       - series: lockattr_lost_total{instance="b", job="shop", cause="not_ours"}
@@ -48,6 +50,28 @@ tests:
     alert_rule_test:
       - { alertname: LockLost, eval_time: 17m, exp_alerts: *lost }
       - { alertname: LockLost, eval_time: 25m }
+
+  - name: Prometheus starts with an empty disk, and finds old losses
+    interval: 1m
+    input_series:
+      - { series: 'up{instance="a", job="shop"}', values: 1x20 }
+      - { series: 'lockattr_lost_total{instance="a", job="shop", cause="expired"}', values: 3x20 }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS[20m])', eval_time: 19m }
+
+  - name: targets with old losses gain a label
+    interval: 1m
+    input_series:
+      - { series: 'up{instance="a", job="shop"}', values: 1x9 stale }
+      - { series: 'lockattr_lost_total{instance="a", job="shop", cause="expired"}', values: 3x9 stale }
+      - { series: 'up{instance="a", job="shop", team="b"}', values: _x10 1x10 }
+      - { series: 'lockattr_lost_total{instance="a", job="shop", team="b", cause="expired"}', values: _x10 3x10 }
+      - { series: 'up{instance="b", job="mail"}', values: 1x9 stale }
+      - { series: 'lockattr_lost_total{instance="b", job="mail", cause="expired"}', values: 3x9 stale }
+      - { series: 'up{instance="b", job="mail", namespace="production"}', values: _x10 1x10 }
+      - { series: 'lockattr_lost_total{instance="b", job="mail", namespace="production", cause="expired"}', values: _x10 3x10 }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS[20m])', eval_time: 19m }
 
   - name: timeouts of two services together, but not skips
     interval: 1m
@@ -85,4 +109,5 @@ tests:
               summary: A lock has been held for too long.
               description: >-
                 shop on a has held the lock k for 1h 5m 0s, and still renews it.
-                Check that process's log, and restart it if the body hangs.
+                Check that process's log. If the body hangs, restart the process, and then `lockattr break` its lease,
+                unless a standby should repeat the run.

@@ -65,3 +65,30 @@ tests:
         values: 0+0x10 3+0x9
     promql_expr_test:
       - { expr: 'max_over_time(ALERTS{alertname="LockStoreFails", alertstate="firing"}[20m])', eval_time: 20m }
+
+  - name: an outage of five minutes, in which every caller leaves
+    interval: 1m
+    input_series:
+      - { series: 'lockattr_store_outages{instance="a", job="shop", store="redis"}', values: _x10 1x4 0x4 }
+    alert_rule_test:
+      - { alertname: LockStoreFails, eval_time: 13m }
+      - { alertname: LockStoreFails, eval_time: 14m, exp_alerts: *store_fails }
+      - { alertname: LockStoreFails, eval_time: 15m }
+
+  - name: an outage that both the gauge and the calls show raises one alert
+    interval: 1m
+    input_series:
+      - { series: 'lockattr_store_outages{instance="a", job="shop", store="redis"}', values: _x10 1x9 }
+      - series: lockattr_acquire_total{instance="a", job="shop", store="redis", template="k", outcome="store_error"}
+        values: 0+0x10 60+60x8
+    alert_rule_test:
+      - { alertname: LockStoreFails, eval_time: 18m, exp_alerts: *store_fails }
+
+  - name: short outages, one whose end an idle instance misses, and one in which a rollout ends an instance
+    interval: 1m
+    input_series:
+      - { series: 'lockattr_store_outages{instance="a", job="shop", store="redis"}', values: _x10 1 0 1 0 1 0 1 0x3 }
+      - { series: 'lockattr_store_outages{instance="idle", job="shop", store="redis"}', values: _x10 1 1 1 0x7 }
+      - { series: 'lockattr_store_outages{instance="old", job="shop", store="redis"}', values: _x10 1 stale }
+    promql_expr_test:
+      - { expr: 'max_over_time(ALERTS{alertstate="firing"}[20m])', eval_time: 20m }

@@ -334,7 +334,7 @@ fn every_alert_explains_itself_and_has_a_remedy_in_the_manual() {
     let files =
         ["alerts", "job-alerts"].map(|name| read(&root().join(format!("examples/prometheus/{name}.yml"))));
     let rules: Vec<_> = files.iter().flat_map(|file| file.split("- alert: ").skip(1)).collect();
-    assert_eq!(rules.len(), 8);
+    assert_eq!(rules.len(), 10);
 
     for rule in rules {
         let name = rule.lines().next().unwrap();
