@@ -250,8 +250,7 @@ async fn character_sets_and_time_zones_of_other_drivers_do_not_matter() {
 async fn the_audit_reports_settings_that_can_lose_grants() {
     let server = Server::start(&["log-bin", "sync-binlog=1"]);
     let audit = server.store().await.audit().await.unwrap();
-    let others = audit.findings.iter().filter(|finding| !finding.text.contains("switchover"));
-    assert_eq!((audit.level, others.count()), (Level::P2, 0), "{audit:?}");
+    assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
     server
         .execute(
             "create user ann identified by 'hunter2'; grant select, insert, update, delete on *.* to ann",

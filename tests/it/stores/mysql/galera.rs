@@ -9,6 +9,7 @@ use lockattr::store::{Level, MySqlStore, Store};
 use lockattr::{LockBuilder, Locker};
 use tokio::task::JoinSet;
 
+use super::read_only::assert_no_write_while_read_only;
 use super::server::Server;
 use crate::servers::free_port;
 use crate::stores::common::{lease, must_acquire};
@@ -165,4 +166,11 @@ async fn each_node_sees_what_the_other_has_committed() {
     let audit = one.audit().await.unwrap();
     assert_eq!(audit.level, Level::P2);
     assert!(audit.findings.iter().any(|finding| finding.text.contains("Galera")), "{audit:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs Galera; ci/full.sh --all runs it"]
+async fn an_administrator_changes_no_record_on_a_read_only_node() {
+    let (servers, stores) = cluster().await;
+    assert_no_write_while_read_only(&servers[0], &stores[0]).await;
 }

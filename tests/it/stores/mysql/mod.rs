@@ -5,6 +5,7 @@ mod faults;
 mod galera;
 mod hosted;
 mod proxies;
+mod read_only;
 mod replication;
 pub(crate) mod server;
 mod sessions;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{Level, MySqlStore, Store};
+use lockattr::store::{MySqlStore, Store};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
 
@@ -91,22 +91,4 @@ async fn vitess_keeps_its_shared_locks_and_is_named_when_an_acquisition_fails() 
     let wait = if mariadb::is_mysql() { Duration::ZERO } else { TTL * 60 };
     let error = locker.lock("k").wait(wait).acquire().await.unwrap_err().to_string();
     assert_eq!(error.contains("Vitess"), !mariadb::is_mysql(), "{error}");
-}
-
-#[tokio::test]
-async fn a_user_whom_read_only_does_not_bind_is_reported_at_setup() {
-    let server = Server::start(&["log-bin=log", "server-id=1", "sync-binlog=1"]);
-    let root = server.store().await;
-    server
-        .execute(
-            "create user app identified by 'app'; grant all on app.* to app; grant process on *.* to app",
-        )
-        .await;
-    let app = MySqlStore::connect(&server.url_as("app", "app")).await.unwrap();
-    for (store, expected) in [(root, 1), (app, 0)] {
-        let mut audit = store.audit().await.unwrap();
-        audit.findings.retain(|finding| finding.text.contains("switchover"));
-        assert_eq!((audit.level, audit.findings.len()), (Level::P2, expected), "{audit:?}");
-        assert!(audit.findings.iter().all(|finding| finding.is_for_setup && !finding.is_urgent));
-    }
 }

@@ -63,7 +63,10 @@ impl Server {
             }
             tasks.join_all().await;
         }
-        let mut updates: Vec<String> = self.execute(log).await.iter().map(|row| row.get(column)).collect();
+        // The general log has whole messages.
+        let messages: Vec<String> = self.execute(log).await.iter().map(|row| row.get(column)).collect();
+        let mut updates: Vec<_> =
+            messages.iter().flat_map(|text| text.split("; ")).map(str::to_owned).collect();
         updates.retain(|statement| statement.contains("where @lockattr_ready"));
         assert!(!updates.is_empty(), "no request was batched");
         updates

@@ -6,7 +6,7 @@ use sqlx::error::DatabaseError;
 use sqlx::mysql::{MySql, MySqlRow};
 
 use crate::store::backend::mysql::queries::{
-    CLOCK, EPOCH, MIN_SEMI_SYNC_TIMEOUT_MS, ROUTE_TO_PRIMARY, unix_micros_sql,
+    CLOCK, EPOCH, FAIL_IF_READ_ONLY, MIN_SEMI_SYNC_TIMEOUT_MS, ROUTE_TO_PRIMARY, unix_micros_sql,
 };
 use crate::store::backend::mysql::{error, last_row_i64};
 use crate::store::support::sql::{MarkerQueries, MarkerRequest, TableName};
@@ -38,22 +38,25 @@ impl MarkerQueries for MySql {
              when variable_name rlike '_timeout$' then variable_value + 0 >= {MIN_SEMI_SYNC_TIMEOUT_MS} end)"
         );
 
-        let update = match request {
-            MarkerRequest::Read => String::new(),
+        let first = match request {
+            MarkerRequest::Read => ROUTE_TO_PRIMARY.to_owned(),
             // A replica that replays the statement would read its own ID, but it is sent the user variable's value.
             MarkerRequest::Write => format!(
-                "set @lockattr_id = @@global.server_id; insert into {table} (lock_key, token, ttl_us, granted_at, \
+                "{FAIL_IF_READ_ONLY}set @lockattr_id = @@global.server_id; \
+                 insert into {table} (lock_key, token, ttl_us, granted_at, \
                  idle_since, host, pid, label) values ({KEY}, 0, {GRACE_US}, {EPOCH}, {CLOCK} + interval 24 hour, '', \
                  @lockattr_id, '') on duplicate key update granted_at = if(pid = @lockattr_id, granted_at, {CLOCK}), \
                  pid = @lockattr_id, idle_since = {CLOCK} + interval 24 hour; "
             ),
             MarkerRequest::Delete => {
-                format!("delete from {table} where lock_key = {KEY} and not {is_in_grace}; ")
+                format!(
+                    "{FAIL_IF_READ_ONLY}delete from {table} where lock_key = {KEY} and not {is_in_grace}; "
+                )
             }
         };
 
         format!(
-            "{ROUTE_TO_PRIMARY}{update}select /* lockattr: marker */ pid as epoch, ttl_us div 1000 as grace_ms, \
+            "{first}select /* lockattr: marker */ pid as epoch, ttl_us div 1000 as grace_ms, \
              {since} div 1000 as since_ms, timestampdiff(microsecond, granted_at, {CLOCK}) div 1000 as age_ms, \
              idle_since > {CLOCK} as is_replicated, cast(case when pid is null and not ({HAS_REPLICA}) then 0 \
              when {is_cluster} then 2 * (not {is_in_grace}) when pid <> @@global.server_id then 1 \
