@@ -165,6 +165,47 @@ async fn a_change_of_the_table_fails_no_write() {
 }
 
 #[tokio::test]
+async fn no_write_fails_for_what_a_former_table_rejects() {
+    let hide = format!("{SHADOW_TABLE}; grant all on app.lockattr_lock to app");
+    for change in [
+        "alter table public.lockattr_lock set schema app; revoke all on schema public from public".to_owned(),
+        format!("{hide}; revoke all on public.lockattr_lock from app"),
+        format!("{hide}; alter table public.lockattr_lock add check (false) not valid"),
+    ] {
+        let server = Server::start(&["fsync=off"]);
+        server.store().await;
+        server
+            .execute(
+                "create role app login; create schema authorization app; grant all on lockattr_lock to app",
+            )
+            .await;
+        let store = PostgresStore::connect(&server.url_as("app", "")).await.unwrap();
+        warm_up(&store).await.unwrap();
+
+        server.execute(&change).await;
+        write(&store, 2).await.expect(&change);
+    }
+}
+
+#[tokio::test]
+async fn a_table_may_have_the_name_of_a_collation() {
+    let server = Server::start(&["fsync=off"]);
+    let proxy = Proxy::recording(&server).await;
+    let store = PostgresStore::connect(&format!("{}&lockattr_table=C", proxy.url)).await.unwrap();
+    let locker = Locker::new(store.clone());
+    warm_up(&store).await.unwrap();
+    proxy.take_queries();
+
+    locker.lock_many(["a", "b"]).run(async |_| ()).await.unwrap();
+    let mut queries = proxy.take_queries();
+    queries.retain(|query| query.contains("collate "));
+    assert!(
+        matches!(&queries[..], [query] if query.contains("; prepare ") && query.contains("collate \"C\"")),
+        "{queries:?}"
+    );
+}
+
+#[tokio::test]
 async fn the_name_of_the_tables_schema_stays_a_name() {
     let server = Server::start(&["fsync=off"]);
     let schema = r#""It's; a ""$1"" \ é""#;
