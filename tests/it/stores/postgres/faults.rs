@@ -372,3 +372,27 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
     let pages: i64 = rows[0].get("pages");
     assert!(pages < 50_000 + 10_000, "{pages}");
 }
+
+/// A call first waits for a check of the server, and later calls replace a check that is slow.
+#[tokio::test]
+async fn a_slow_failure_of_a_shared_check_is_reported_with_its_cause() {
+    let server = Server::start(&["fsync=off", "search_path=public,pg_catalog"]);
+    let locker = Locker::new(server.store().await);
+    let fail_slowly = "create function pg_is_in_recovery() returns boolean language plpgsql as \
+        $$ begin perform pg_sleep(1.6); raise disk_full; end $$";
+    server.execute(fail_slowly).await;
+
+    let later_calls = async {
+        loop {
+            let locker = locker.clone();
+            tokio::spawn(async move { locker.lock(uuid::Uuid::new_v4().to_string()).await.map(drop) });
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let error = tokio::select! {
+        biased;
+        result = locker.lock("first").acquire() => result.unwrap_err(),
+        never = later_calls => never,
+    };
+    assert!(error.to_string().contains("disk is full"), "{error}");
+}

@@ -37,8 +37,8 @@ pub(super) struct MonitorState {
     pub(super) changed_at: AtomicU64,
     /// When the latest check began, until it ends.
     pub(super) running_since: Mutex<Option<Moment>>,
-    /// Notifies the waiting calls when a check ends.
-    pub(super) last_error: watch::Sender<Option<StoreError>>,
+    /// Notifies the waiting calls when a check ends. An error comes with the time at which its check began.
+    pub(super) last_error: watch::Sender<Option<(Moment, StoreError)>>,
     /// When a holder last began a check. Without a replica, one that fails is not repeated early.
     pub(super) holder_checked_at: Mutex<Moment>,
 }
@@ -97,26 +97,32 @@ impl<D: Dialect> SqlStore<D> {
     /// Returns the rest of the grace period from a check that is recent enough, or was sent after this call began.
     async fn share_check(&self, occasion: Occasion) -> StoreResult<Duration> {
         let (began, mut results) = (Moment::now(), self.monitor.last_error.subscribe());
+        let mut first_awaited = None;
         loop {
             let since_began = self.monitor.last.lock().filter(|check| check.sent >= began);
             let since_began = since_began.map(|check| Moment::now().until(check.grace_end));
             if let Some(left) = since_began.or_else(|| self.grace_if_checked(occasion)) {
                 return Ok(left);
             }
-            self.start_check_unless_running(occasion)?;
+            let awaited = *first_awaited.get_or_insert(self.start_check_unless_running(occasion)?);
             run_until_abandoned(pin!(results.changed())).await.ok_or_else(cancelled_error)?.ok();
-            if let Some(error) = &*results.borrow_and_update() {
+            // A check that was replaced before this call joined may have failed only on its own dead connection.
+            if let Some((started, error)) = &*results.borrow_and_update()
+                && *started >= awaited
+            {
                 return Err(error.duplicate());
             }
         }
     }
 
-    /// The check runs on the keeper. Other calls wait for it, and would be blocked if its caller were no longer polled.
-    fn start_check_unless_running(&self, occasion: Occasion) -> StoreResult<()> {
+    /// Returns when the running check began.
+    ///
+    /// It runs on the keeper. Other calls wait for it, and would be blocked if its caller were no longer polled.
+    fn start_check_unless_running(&self, occasion: Occasion) -> StoreResult<Moment> {
         let keeper = Keeper::get_or_start().map_err(StoreError::refused)?;
         let (mut running_since, now) = (self.monitor.running_since.lock(), Moment::now());
-        if running_since.is_some_and(|since| now.since(since) < MAX_SHARED_CHECK_TIME) {
-            return Ok(());
+        if let Some(since) = running_since.filter(|since| now.since(*since) < MAX_SHARED_CHECK_TIME) {
+            return Ok(since);
         }
         *running_since = Some(now);
 
@@ -129,13 +135,10 @@ impl<D: Dialect> SqlStore<D> {
         let store = self.clone();
         keeper.spawn_detached(async move {
             let result = dispatched::run_as_operation(&store, priority, Self::check_marker).await;
-            let is_latest = store.monitor.running_since.lock().take_if(|since| *since == now).is_some();
-            // The failure of a check that another has replaced says nothing to those who wait for that one.
-            if is_latest || result.is_ok() {
-                store.monitor.last_error.send_replace(result.err());
-            }
+            store.monitor.running_since.lock().take_if(|since| *since == now);
+            store.monitor.last_error.send_replace(result.err().map(|error| (now, error)));
         });
-        Ok(())
+        Ok(now)
     }
 
     async fn check_marker(self) -> StoreResult<()> {
