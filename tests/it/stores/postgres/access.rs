@@ -427,25 +427,3 @@ async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
         reader.wait().unwrap();
     }
 }
-
-#[tokio::test]
-async fn a_url_schema_that_differs_from_the_lock_tables_is_rejected() {
-    let server = Server::start(&["fsync=off"]);
-    server.execute("create schema app; create schema other").await;
-    // Other programs put a schema into the URL, which this driver ignores.
-    let connect = async |query: &str| {
-        PostgresStore::connect(&format!("{}&lockattr_migrate=true&{query}", server.url())).await
-    };
-    let text = common::permanent_error(connect("schema=app").await);
-    assert!(text.contains("lockattr_table=public.lockattr_lock"), "{text}");
-    let made = "select 1 from pg_tables where tablename = 'lockattr_lock'";
-    assert!(server.execute(made).await.is_empty(), "a refusal changes nothing");
-    for query in ["schema=public", "search_path=app,public", "schema=app&lockattr_table=other.lockattr_lock"]
-    {
-        connect(query).await.unwrap();
-    }
-    common::permanent_error(connect("currentSchema=app").await);
-    server.execute("drop table lockattr_lock; alter role postgres set search_path = app").await;
-    connect("schema=app").await.unwrap();
-    common::permanent_error(connect("schema=public").await);
-}

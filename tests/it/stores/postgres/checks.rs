@@ -240,6 +240,7 @@ async fn a_changed_schema_is_reported_with_its_repair() {
     for (change, words) in [
         ("alter granted_at type timestamptz(3), alter idle_since type timestamptz(0)", "microseconds"),
         ("drop constraint lockattr_lock_pkey, add id serial, add primary key (lock_key, id)", "lacks its"),
+        ("alter lock_key type varchar(512)", "lacks `collate"),
     ] {
         server.execute(&format!("alter table lockattr_lock {change}")).await;
         let [finding] = &findings(&url).await[..] else { panic!("{change}") };

@@ -8,6 +8,7 @@ mod faults;
 mod hosted;
 mod idle;
 mod prepared;
+mod schemas;
 pub(crate) mod server;
 #[cfg(feature = "postgres-tls")]
 mod tls;
