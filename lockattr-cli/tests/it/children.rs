@@ -23,16 +23,17 @@ fn start_waiting_run(user: &User, options: &str) -> Child {
 }
 
 #[test]
-fn terminated_children_are_reported_and_do_not_change_the_outcome() {
-    for (code, counted, outcome) in [(0, "as a success", "succeeded"), (3, "as a failure", "failed")] {
-        let (user, script) = (User::new(), format!("sleep 1000 & exit {code}"));
-        let (actual, printed) = code_and_output(&mut user.run_script(JOB, &script));
-        assert!(
-            actual == code && printed.contains("--wait-for-children") && printed.contains(counted),
-            "{printed}"
-        );
-        assert_eq!(user.show("k")["last_run"]["outcome"], outcome);
+fn a_run_whose_children_are_terminated_fails_and_is_repeated() {
+    for (code, expected) in [(0, 75), (3, 3)] {
+        let user = User::new();
+        let printed = user.call(&format!("run {JOB} -c 'sleep 1000 & exit {code}'"), expected);
+        assert!(printed.contains("--wait-for-children") && printed.contains("as a failure"), "{printed}");
+        assert_eq!(user.show("k")["last_run"]["outcome"], "failed");
+        assert_eq!(user.call(&format!("run {JOB} -n -- echo again"), 0), "again\n");
     }
+    // A script that ends its tunnel succeeds.
+    assert_eq!(User::new().call(r#"run -k k -c 'sleep 1000 & trap "kill $!" EXIT'"#, 0), "");
+
     for (script, expected) in [("sleep 1000 &", true), ("true", false)] {
         let (_, printed) = code_and_output(&mut User::new().run_script(&format!("{JOB} --json"), script));
         assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()["children_terminated"], expected);
