@@ -61,7 +61,7 @@ fn a_job_left_in_the_background_is_stopped_before_the_release() {
     let user = User::new();
     let command = "timeout -k 100 100 sh job.sh & until [ -s job ]; do sleep 0.02; done";
     let (mut run, job) = start_job(&user, "-k k --kill-after 0.2", command);
-    assert_eq!(exit_code(run.wait().unwrap()), 0);
+    assert_eq!(exit_code(run.wait().unwrap()), 75);
     assert!(!is_running(job));
 }
 
@@ -84,6 +84,34 @@ fn work_under_su_ends_before_its_lock() {
 
         assert_eq!(exit_code(run.wait().unwrap()), code);
         assert!(!is_running(job), "{program}");
+    }
+}
+
+#[test]
+fn work_under_su_is_killed_with_its_run() {
+    let mut commands = vec![
+        "-- ./su su.sh", "-- env ./runuser su.sh", "-c 'exec ./su su.sh'", "-- sh -c '. ./script.sh; exit'",
+    ];
+    if rustix::process::geteuid().is_root() {
+        commands.extend(["-- su -s /bin/sh -c 'sh job.sh'", "-- env su -s /bin/sh -c 'sh job.sh'"]);
+    }
+
+    for command in commands {
+        let user = User::new();
+        for program in ["su", "runuser"] {
+            std::os::unix::fs::symlink("/bin/sh", user.file(program)).unwrap();
+        }
+        // Like the real programs, it survives the SIGHUP that the kernel sends to a stopped, orphaned group.
+        fs::write(user.file("su.sh"), "trap '' HUP; setsid env -i timeout -s KILL 100 sh job.sh; exit")
+            .unwrap();
+        fs::write(user.file("script.sh"), "./su su.sh").unwrap();
+        fs::write(user.file("job.sh"), "echo $$ > job; exec sleep 100").unwrap();
+        let mut run = user.shell(&format!("run -k k {command}")).spawn().unwrap();
+        let job = user.wait_for_number("job");
+
+        run.kill().unwrap();
+        run.wait().unwrap();
+        eventually(command, || !is_running(job));
     }
 }
 
