@@ -48,13 +48,13 @@ fn a_failure_is_reported_by_its_host_and_by_a_standby() {
         "job report failed with exit code 3",
     );
 
-    let standby = call(&user, &format!("{NIGHTLY} -- echo ran"), 0);
+    let standby = call(&user, &format!("{NIGHTLY} -- echo ran"), 1);
     assert_one_line(&standby, "failed");
     for text in [standby, call(&user, MONITOR, 1)] {
         assert!(text.find("log").unwrap() < text.find("reopen").unwrap(), "{text}");
         assert!(!text.contains("once-per") && !text.contains("acquired"), "{text}");
     }
-    assert!(call(&user, &format!("{NIGHTLY} --json -- false"), 0).contains(r#""done":true"#));
+    assert!(call(&user, &format!("{NIGHTLY} --json -- false"), 1).contains(r#""done":true"#));
     assert_eq!(call(&user, "run -k report --once-per '30 2 * * *' --skip-done -- false", 0), "");
 
     call(&user, "pause report --for 1h", 0);
@@ -75,10 +75,22 @@ fn a_call_that_catches_up_reports_only_a_failure_that_it_stood_by_for() {
 
     fs::write(user.file("go"), "").unwrap();
     assert_eq!(exit_code(run.wait().unwrap()), 3);
-    assert!(standby.wait().unwrap().success());
-    assert!(log(&user).contains("warning: ") && log(&user).contains("reopen"), "{}", log(&user));
+    assert_eq!(exit_code(standby.wait().unwrap()), 1);
+    assert!(log(&user).contains("reopen"), "{}", log(&user));
 
-    assert_eq!(call(&user, &format!("{NIGHTLY} --catch-up -- echo ran"), 0), "");
+    assert_eq!(call(&user, &format!("{NIGHTLY} --catch-up -- echo ran"), 1), "");
+    assert_one_line(&call(&user, &format!("{NIGHTLY} --catch-up -v -w 0 -- echo ran"), 1), "reopen");
+}
+
+/// As when Kubernetes replaces a pod that is still stopping.
+#[test]
+fn a_call_that_starts_before_the_run_is_stopped_fails_with_it() {
+    let user = user_at_night();
+    let evicted = start_run(&user, NIGHTLY);
+    let mut replacement = start_until(&user, &format!("{NIGHTLY} --verbose -- true"), "waiting");
+
+    terminate(evicted);
+    assert_eq!(exit_code(replacement.wait().unwrap()), 1);
 }
 
 /// With a renewal every third of its lease, it would notice after eight hours.
