@@ -68,16 +68,46 @@ fn a_monthly_job_runs_once_in_each_month_of_a_leap_year() {
 }
 
 #[test]
-fn the_time_zone_defaults_to_the_systems_and_a_wait_ends_with_the_interval() {
+fn the_systems_time_zone_can_be_named_and_a_wait_ends_with_the_interval() {
     let user = User::new();
     set_clock(&user, "2027-06-01T12:00:00Z");
     let job = || {
-        let mut command = user.run_script("-k job --once-per @daily -w forever", "true");
+        let mut command = user.run_script("-k job --once-per @daily --time-zone system -w forever", "true");
         code_and_output(preload(command.env("TZ", "Asia/Tokyo"), &user.file("")))
     };
     assert_eq!(job().0, 0);
     let (code, text) = job();
     assert!(code == 1 && text.contains("this scheduled time") && text.contains("starts in 2h"), "{text}");
+}
+
+#[test]
+fn a_schedule_needs_a_zone_where_the_systems_would_move_it() {
+    let user = User::new();
+    for (index, (zone, options, expected)) in [
+        ("UTC", "@daily", 0),
+        ("Europe/Berlin", "'*/5 * * * *'", 0),
+        ("Europe/Berlin", "'0 30 * ? * *'", 0),
+        ("Europe/Berlin", "@hourly", 0),
+        ("Europe/Berlin", "1d", 0),
+        ("Europe/Berlin", "@daily --time-zone Europe/Berlin", 0),
+        ("Europe/Berlin", "'TZ=UTC 30 2 * * *'", 0),
+        ("Europe/Berlin", "'0 */6 * * *'", 64),
+        ("Europe/Berlin", "'0 * * * 1-5'", 64),
+        ("Europe/London", "@daily", 64),
+        ("Asia/Kolkata", "@hourly", 64),
+        // Its offset is whole hours only in summer.
+        ("Australia/Lord_Howe", "@hourly", 64),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut run = user.shell(&format!("run -k {index} --once-per {options} -- true"));
+        let (code, text) = code_and_output(run.env("TZ", zone).env_remove("CRON_TZ"));
+        assert!(
+            code == expected && text.contains("--time-zone") == (code == 64),
+            "{zone}, {options}: {text}"
+        );
+    }
 }
 
 #[test]
@@ -101,7 +131,7 @@ fn a_duration_warns_near_a_boundary_and_for_months() {
 
 #[test]
 fn misuse_is_rejected_before_the_store_is_opened() {
-    let user = User::new();
+    let user = User::with_url("sqlite:locks.db");
     for (options, expected) in [
         (&["--once-per", "61 * * * *"][..], "invalid schedule"),
         (&["--once-per", "0 0 29 2 *"], "366 days"),
@@ -118,7 +148,7 @@ fn misuse_is_rejected_before_the_store_is_opened() {
         let (code, text) = code_and_output(user.run_script("-k job", "true").args(options));
         assert!(code == 64 && text.contains(expected), "{text}");
     }
-    assert!(!user.file("lockattr").exists());
+    assert!(!user.file("locks.db").exists());
 }
 
 #[test]
@@ -144,7 +174,7 @@ fn a_zone_that_the_system_lacks_comes_from_the_bundled_database() {
     let zones = user.file("zones");
     fs::create_dir(&zones).unwrap();
     fs::write(zones.join("Other"), "TZif").unwrap();
-    for (key, schedule) in [("variable", "@daily"), ("prefix", "CRON_TZ=Europe/Helsinki @daily")] {
+    for (key, schedule) in [("variable", "@hourly"), ("prefix", "CRON_TZ=Europe/Helsinki @daily")] {
         let (code, text) = code_and_output(
             user.run_script(&format!("-k {key}"), "true")
                 .args(["--once-per", schedule])
