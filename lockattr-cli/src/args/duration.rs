@@ -64,7 +64,7 @@ pub(super) fn parse_pause(text: &str) -> Result<Duration, String> {
 pub(super) fn parse_wait(text: &str) -> Result<Wait, String> {
     match text {
         "forever" => Ok(Wait::Forever),
-        _ => parse_duration(text).map(Wait::AtMost),
+        _ => parse_duration(text).map(Wait::AtMost).map_err(|expected| expected + ", or `forever`"),
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn a_capital_m_warns_in_every_duration_option() {
         let warnings = |option: &str| {
-            let words = ["lockattr", "run", "-k", "5M", "--label=5M", option, "--", "true"];
+            let words = ["lockattr", "run", "--url=sqlite:k", "-k", "5M", "--label=5M", option, "--", "true"];
             Arguments::parse_and_validate(&words.map(OsString::from)).unwrap().warnings
         };
         for option in ["wait", "expires", "lock-delay", "min-hold", "max-hold", "once-per", "kill-after"] {

@@ -1,4 +1,4 @@
-//! Durations at and beyond the largest that can be represented.
+//! Durations that are endless, or at and beyond the largest that can be represented.
 
 use crate::jobs::{call, command, user_at_night};
 use crate::schedules::code_and_output;
@@ -31,6 +31,17 @@ fn no_duration_panics() {
 
             let (code, text) = code_and_output(&mut command(&user, &line("999999999ns")));
             assert!(matches!(code, 0 | 64) && !text.contains("panicked"), "{template}, {option}: {text}");
+        }
+    }
+}
+
+#[test]
+fn an_endless_wait_in_another_spelling_is_told_of_forever() {
+    let user = user_at_night();
+    for line in ["run -k k WAIT -- true", "job k @daily WAIT -- true", "acquire -k k WAIT", "release WAIT"] {
+        for wait in ["--wait -1", "-w -1", "--wait infinity"] {
+            let text = call(&user, &line.replace("WAIT", wait), 64);
+            assert!(text.contains("`forever`"), "{line}, {wait}: {text}");
         }
     }
 }
