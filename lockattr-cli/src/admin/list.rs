@@ -8,7 +8,7 @@ use lockattr::{LockError, Locker};
 use serde_json::Value;
 
 use super::doctor::PROBE_KEY;
-use super::{table, warn_if_default_store};
+use super::table;
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
 use crate::format::{describe_pause, format_exact_duration, holders, record_json};
@@ -24,9 +24,6 @@ pub(crate) async fn list(
     let mut records = list_records(&locker, prefix, recent).await?;
     if !prefix.starts_with("lockattr") {
         records.retain(|record| !is_left_by_doctor(record));
-    }
-    if records.is_empty() {
-        warn_if_default_store(store, &locker, json);
     }
     if !json && stdout().is_terminal() {
         // The last rows stay on the screen, however many minimum holds precede them.
@@ -53,9 +50,6 @@ pub(crate) async fn list_waiting(
         )),
         error => error.into(),
     })?;
-    if records.is_empty() {
-        warn_if_default_store(store, &locker, json);
-    }
     Ok(if records.is_empty() && !json {
         format!(
             "No waiting process is recorded{} in {}.\nSome stores record them only under heavy contention.\nTasks that wait behind their own process are not counted.",

@@ -19,7 +19,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::oneshot;
 
 use super::list::{format_lock_list, is_held, list_records};
-use super::warn_if_default_store;
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure, print_stderr, print_stdout};
 use crate::format::{DIM, holders, styled};
@@ -48,12 +47,6 @@ pub(crate) async fn watch(
     }
 
     let locker = open_existing(store).await?;
-    // Warn about the default store only with `--json`. Text output already names the store when there are no locks, and
-    // would overwrite the warning.
-    if json {
-        warn_if_default_store(store, &locker, json);
-    }
-
     if is_scan_billed(&locker) && !has_screen {
         print_stderr(BILLED_NOTE);
     }

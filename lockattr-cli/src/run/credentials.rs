@@ -29,7 +29,7 @@ pub(super) fn warn_if_credentials_expire_soon(options: &RunArguments, store: &St
 fn time_until_expiry(store: &StoreArguments) -> Option<Duration> {
     let expiry: Timestamp = std::env::var("AWS_CREDENTIAL_EXPIRATION").ok()?.trim().parse().ok()?;
     std::env::var_os("AWS_ACCESS_KEY_ID").filter(|id| !id.is_empty())?;
-    let urls = normalize_urls_and_reject_memory(store.url.as_ref()?).ok()?;
+    let urls = normalize_urls_and_reject_memory(&store.url).ok()?;
     let is_used =
         urls.iter().any(|url| (url.starts_with("s3:") || url.starts_with("dynamodb:")) && !url.contains('@'));
     is_used.then(|| expiry.duration_since(Timestamp::now()).try_into().unwrap_or_default())

@@ -103,7 +103,7 @@ async fn connect_and_renew(
     check_sqlite_files_exist(store)?;
     let locker = open_and_print_warnings(store, Moment::now().until(deadline).into()).await?;
     let remaining = retry_transient_errors_until(deadline, async || locker.renew(ticket).await).await;
-    let remaining = remaining.map_err(|error| explain_renewal_error(error, ticket, &locker, store))?;
+    let remaining = remaining.map_err(|error| explain_renewal_error(error, ticket, &locker))?;
     Ok((locker, remaining))
 }
 
@@ -158,21 +158,14 @@ fn ticket_from_env(arguments: &TicketArguments) -> Result<Ticket, Failure> {
 
 /// Converts a renewal error to a `Failure`. For a lost lock the message names the store, because renewing in the wrong
 /// store gives the same error.
-fn explain_renewal_error(
-    error: LockError,
-    ticket: &Ticket,
-    locker: &Locker,
-    store: &StoreArguments,
-) -> Failure {
+fn explain_renewal_error(error: LockError, ticket: &Ticket, locker: &Locker) -> Failure {
     if !error.is_lost() {
         return error.into();
     }
     let (key, location) = (shell_quote(ticket.key()), describe_store(locker));
-    let hint =
-        if store.url.is_none() { "; if it was acquired in another store, set LOCKATTR_URL" } else { "" };
     let text = format!(
         "the ticket no longer holds {key} in {location}: it expired or was released, so another holder may have \
-         run{hint}"
+         run"
     );
     Failure { code: LOST, message: text }
 }

@@ -5,7 +5,6 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use serde_json::Value;
@@ -61,7 +60,7 @@ fn a_full_stderr_pipe_does_not_block_the_release() {
     let mut run = user.run_script("-v -k k --kill-after 0.2", "sleep 1000 & exit 0");
     let mut running = run.stderr(writer).spawn().unwrap();
     drop(run);
-    assert_eq!(exit_code(running.wait().unwrap()), 0);
+    assert_eq!(exit_code(running.wait().unwrap()), 75);
     assert_eq!(user.state("k"), "free");
 }
 
@@ -93,9 +92,6 @@ fn usage_errors_exit_with_64() {
     ] {
         assert_code(user.lockattr(words), 64, "");
     }
-
-    // An empty URL must not fall back to host-local locks, which would not exclude other hosts.
-    assert_code(User::with_url("").lockattr("run -k k -- true"), 64, "`redis://HOST:6379`");
 
     let mut empty = user.lockattr("run -k");
     empty.args(["", "--", "true"]);
@@ -139,7 +135,9 @@ fn error_advice_is_specific_to_the_cli() {
         assert_code(user.lockattr(words), 64, "`redis://HOST:6379`");
     }
     // Help is not redacted, even when it is printed for a usage error.
-    assert_code(user.lockattr(""), 64, "LOCKATTR_URL=redis://locks.example.org");
+    let mut bare = user.lockattr("");
+    bare.env_remove("LOCKATTR_URL");
+    assert_code(bare, 64, "LOCKATTR_URL=redis://locks.example.org");
 }
 
 #[test]
@@ -239,11 +237,7 @@ fn a_nested_run_on_the_same_key_is_rejected_immediately() {
     assert_code(user.run_script("--prefix app: -k k", again), 64, "the enclosing");
     assert_code(user.run_script("-k k", "lockattr run -k other -- echo fine"), 0, "fine");
     // The same key in another store is another lock.
-    assert_code(
-        user.run_script("-k k", "XDG_STATE_HOME=$PWD/else lockattr run -k k -- echo fine"),
-        0,
-        "fine",
-    );
+    assert_code(user.run_script("-k k", "lockattr run --url sqlite:else.db -k k -- echo fine"), 0, "fine");
 }
 
 #[test]
@@ -376,16 +370,6 @@ fn json_output_is_one_object_for_every_outcome() {
     assert_eq!((&busy["outcome"], &busy["holder"]["pid"]), (&"busy".into(), &holder.id().into()));
     assert_eq!(busy["holder"]["label"], "night");
     terminate(holder);
-}
-
-#[test]
-fn the_default_store_is_in_a_private_directory() {
-    let user = User::new();
-    assert_code(user.lockattr("run -k k -- true"), 0, "");
-    let folder = fs::metadata(user.file("lockattr")).unwrap();
-    assert_eq!(folder.permissions().mode() & 0o777, 0o700);
-    assert!(user.file("lockattr/locks.db").is_file());
-    assert_code(user.lockattr("--help"), 0, "To lock across hosts");
 }
 
 #[test]

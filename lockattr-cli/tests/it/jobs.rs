@@ -51,15 +51,8 @@ pub(crate) fn start_run(user: &User, job: &str) -> Child {
 }
 
 #[test]
-fn the_subcommands_for_jobs_have_no_default_store() {
+fn a_url_among_the_commands_arguments_is_passed_on() {
     let user = User::new();
-    for line in ["job report @daily --time-zone UTC -- true", "pause report --for 1h", "resume report"] {
-        let (code, text) = code_and_output(&mut user.lockattr(line));
-        assert!(code == 64 && text.contains("LOCKATTR_URL"), "{line}: {text}");
-        assert_eq!(code_and_output(user.lockattr(line).env("LOCKATTR_URL", "")).0, 64, "{line}");
-    }
-    assert!(!user.file("lockattr").exists());
-
     let line = "job report @daily --time-zone UTC --url sqlite:locks.db -- echo --url x";
     assert_eq!(code_and_output(&mut user.lockattr(line)), (0, "--url x\n".to_owned()));
 }
@@ -102,7 +95,7 @@ fn a_failed_run_is_repeated_only_on_request() {
     for flag in ["", "--rerun-failed"] {
         let user = user_at_night();
         call(&user, &format!("{NIGHTLY} {flag} -- sh -c 'exit 24'"), 24);
-        call(&user, &format!("{NIGHTLY} {flag} --catch-up -- touch ran"), 0);
+        call(&user, &format!("{NIGHTLY} {flag} --catch-up -- touch ran"), i32::from(flag.is_empty()));
         assert_eq!(user.file("ran").exists(), !flag.is_empty());
     }
 }

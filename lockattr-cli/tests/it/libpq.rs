@@ -74,6 +74,49 @@ fn the_environment_is_applied_or_warned_about() {
 }
 
 #[test]
+fn a_variable_that_could_move_the_locks_or_expose_the_password_is_rejected() {
+    let authority = Authority::new();
+    let server = start_tls_server(&authority.issue(&["127.0.0.1"]).both);
+    let (user, url) = (User::new(), tcp_url(&server));
+    let verified = format!("sslmode=verify-full&sslrootcert={}", authority.ca.display());
+    let socket = format!("host={}", server.endpoint.directory.display());
+    let cases = [
+        ("", "PGREQUIREAUTH=scram-sha-256", 64, "`sslmode=verify-full`"),
+        ("sslmode=require", "PGGSSENCMODE=require", 64, "`PGGSSENCMODE` is not supported"),
+        (&*verified, "PGREQUIREAUTH=scram-sha-256", 0, ""),
+        (&*socket, "PGREQUIREAUTH=none", 0, ""),
+        ("gssencmode=disable", "PGGSSENCMODE=require", 0, ""),
+        ("", "PGGSSENCMODE=disable", 0, ""),
+        ("", "PGSERVICE=reports", 0, "ignores `PGSERVICE`"),
+    ];
+    check_cases(&user, &url, &cases);
+
+    let url = format!("postgres://postgres@/?port={}", server.endpoint.port);
+    let cases = [
+        ("host=127.0.0.1", "PGSERVICE=reports", 64, "`PGSERVICE` is not supported"),
+        ("dbname=postgres", "PGSERVICE=reports", 64, "`PGSERVICE` is not supported"),
+        ("host=127.0.0.1&dbname=postgres", "PGSERVICE=reports", 0, "ignores `PGSERVICE`"),
+    ];
+    check_cases(&user, &url, &cases);
+}
+
+#[test]
+fn a_huge_file_is_rejected_before_connecting() {
+    let user = User::new();
+    let huge = user.file("huge");
+    fs::File::create(&huge).unwrap().set_len(17 << 20).unwrap();
+    let url = "postgres://ann@127.0.0.1:1/app?sslmode=require";
+    for name in ["PGPASSFILE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
+        check_cases(&user, url, &[("", &format!("{name}={}", huge.display()), 64, "16 MiB")]);
+    }
+    check_cases(&user, url, &[(&format!("ca={}", huge.display()), "", 64, "16 MiB")]);
+
+    fs::rename(huge, user.file(".pgpass")).unwrap();
+    let cases = [("", "PGPASSFILE=missing", 64, "16 MiB"), ("password=a", "", 69, "connection refused")];
+    check_cases(&user, url, &cases);
+}
+
+#[test]
 fn channel_binding_requires_a_verified_certificate() {
     let authority = Authority::new();
     let server = start_tls_server(&authority.issue(&["127.0.0.1"]).both);

@@ -5,7 +5,7 @@ use std::path::Path;
 use lockattr::store::SqliteStore;
 use lockattr::{LockError, Locker, distributed_lock};
 
-use crate::support::{BINARY, User, exit_code, output_text, terminate};
+use crate::support::{BINARY, STORE_FILE, User, exit_code, output_text, terminate};
 
 #[distributed_lock(key = "nightly", locker = locker)]
 async fn nightly(locker: &Locker, work: impl AsyncFnOnce()) -> Result<(), LockError> {
@@ -17,7 +17,7 @@ async fn nightly(locker: &Locker, work: impl AsyncFnOnce()) -> Result<(), LockEr
 async fn a_locked_function_and_the_cli_exclude_each_other() {
     let user = User::new();
     assert!(user.lockattr("list").status().unwrap().success());
-    let locker = Locker::new(SqliteStore::open(user.file("lockattr/locks.db")).await.unwrap());
+    let locker = Locker::new(SqliteStore::open(user.file(STORE_FILE)).await.unwrap());
 
     let run = || exit_code(user.lockattr("run --nonblock --key nightly -- true").status().unwrap());
     nightly(&locker, async || assert_eq!(run(), 1)).await.unwrap();

@@ -36,6 +36,7 @@ mod samples;
 mod schedule_warnings;
 mod schedules;
 mod secrets;
+mod selection;
 mod sessions;
 mod signals;
 mod successes;

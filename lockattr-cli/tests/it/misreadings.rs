@@ -69,6 +69,8 @@ fn show_tells_a_holder_that_renews_from_one_that_has_stopped() {
     eventually("a renewal", || renewal("k").contains("s ago (automatic renewals come at least every 10s)"));
     signal_child(&holder, Signal::STOP);
     eventually("an overdue renewal", || renewal("k").contains("s ago, which is overdue"));
+    // A healthy holder that does not renew looks the same.
+    assert!(renewal("k").contains("unless this is a ticket or has `renew = false`"));
 
     signal_child(&holder, Signal::CONT);
     [patient, holder].into_iter().for_each(terminate);

@@ -116,7 +116,6 @@ fn the_deployment_locks_the_wrappers_store() {
 
     assert!(text.contains("is held"), "{text}");
     assert_eq!(user.state("deploy"), "free");
-    assert!(!user.file("lockattr/locks.db").exists());
 }
 
 #[test]
@@ -137,7 +136,6 @@ fn the_crontab_and_the_unit_need_no_environment() {
 
         assert_runs(shell_at(&user, FIRST_NIGHT, &script).env("PATH", ""), 0);
         assert_skips(&mut shell_at(&user, "2027-01-11T02:35:00Z", &script));
-        assert!(!user.file("lockattr/locks.db").exists());
     }
 }
 

@@ -89,13 +89,36 @@ fn a_nested_run_finds_the_password_file_but_does_not_inherit_the_password() {
 }
 
 #[test]
-fn a_second_question_mark_is_reported_without_any_value() {
-    let server = Server::start(Redis::with(&[])).unwrap();
-    for (query, warnings) in [("clientname=hunter2?lockattr_fast_sharing=true", 1), ("family=0", 0)] {
-        let user = User::with_url(&format!("{}&{query}", server.url()));
-        let output = user.lockattr("run -k k -- true").output().unwrap();
-        let text = output_text(&output);
-        assert_eq!((exit_code(output.status), text.matches("second `?`").count()), (0, warnings), "{text}");
-        assert!(!text.contains(PASSWORD), "{text}");
+fn a_password_reaches_the_command_only_if_the_caller_had_exported_it() {
+    // Another test searches the process list for the usual password.
+    const PASSWORD: &str = "swordfish";
+
+    let server = Server::start(Redis::with(&["--requirepass", PASSWORD])).unwrap();
+    let address = server.endpoint.address();
+    let nested = "lockattr run -k inner -- true";
+
+    for url in [format!("redis://:{PASSWORD}@{address}"), format!("redis://{address}?password={PASSWORD}")] {
+        // The nested run must not fall back to this user's exported store.
+        let user = User::new();
+        let run = format!("run --url '{url}' -k outer --");
+        let environment = user.call(&format!("{run} env"), 0);
+        assert!(environment.contains("LOCKATTR_URL=\n"));
+        assert!(!environment.contains(PASSWORD) && !environment.contains("LOCKATTR_URL_IS_PRIVATE"));
+        let text = user.call(&format!("{run} {nested}"), 64);
+        assert!(text.contains("enclosing run") && text.contains("lockattr_password_file"), "{text}");
+
+        user.call(&format!("{run} lockattr run --url '{url}' -k inner -- true"), 0);
+
+        let exporter = User::with_url(&url);
+        exporter.call(&format!("run -k outer -- {nested}"), 0);
+        exporter.call(&format!("{run} {nested}"), 0);
     }
+}
+
+#[test]
+fn a_second_question_mark_is_refused_without_any_value() {
+    let server = Server::start(Redis::with(&[])).unwrap();
+    let user = User::with_url(&format!("{}&clientname={PASSWORD}?db=1", server.url()));
+    let text = user.call("run -k k -- true", 64);
+    assert!(text.contains("second `?`") && !text.contains(PASSWORD), "{text}");
 }

@@ -14,7 +14,7 @@ use crate::support::{
     User, eventually, is_running, is_stopped, signal_child, signal_pid, terminate, watchdog_pid,
 };
 
-const DEFAULT_DIRECTORY: &str = "lockattr/locks.db-takeover";
+const DEFAULT_DIRECTORY: &str = "store.db-takeover";
 const HANG: &str = "started; exec sleep 1000";
 
 /// Closes the descriptor that it inherited, so only the watchdog protects it.
@@ -203,7 +203,6 @@ fn a_process_in_its_own_session_keeps_the_key_of_a_nested_run() {
 fn an_unusable_directory_warns_only_if_the_user_named_it() {
     let user = User::new();
     // Even root cannot create a directory in place of a file.
-    fs::create_dir(user.file("lockattr")).unwrap();
     fs::write(user.file(DEFAULT_DIRECTORY), "").unwrap();
     assert_runs_silently(&user, "");
     let (code, printed) = try_run(&user, &format!("--takeover-dir {DEFAULT_DIRECTORY}"));

@@ -62,10 +62,10 @@ fn errors_do_not_quote_the_ticket() {
 }
 
 #[test]
-fn renew_without_the_url_suggests_setting_it() {
+fn renew_in_another_store_names_that_store() {
     let (_, ticket) = run_with_ticket(&User::with_url("sqlite:locks.db"), "", "acquire -k k");
     let (status, output) = run_with_ticket(&User::new(), &ticket, "renew");
-    assert!(status == 75 && output.contains("set LOCKATTR_URL"), "{output}");
+    assert!(status == 75 && output.contains("/store.db"), "{output}");
 }
 
 #[test]

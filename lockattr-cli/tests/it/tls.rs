@@ -16,8 +16,9 @@ fn start_redis(authority: &Authority) -> (Server, String) {
     let port = free_port().unwrap();
     let identity = authority.issue(&["127.0.0.1"]);
     let both = identity.both.display();
-    let options =
-        format!("--tls-port {port} --tls-cert-file {both} --tls-key-file {both} --tls-auth-clients no");
+    let options = format!(
+        "--tls-port {port} --tls-cert-file {both} --tls-key-file {both} --tls-auth-clients no --appendonly yes"
+    );
     let server = Server::start(servers::redis::Redis::with(&options.split(' ').collect::<Vec<_>>())).unwrap();
 
     (server, format!("rediss://127.0.0.1:{port}"))

@@ -1,10 +1,10 @@
-//! Setups that split one set of locks in two get a warning on stderr, and keep their locks where they are.
+//! What the CLI prints about a store's setup, and when it stays quiet.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use crate::support::{User, output_text, terminate};
+use crate::support::{User, output_text};
 
 fn stderr(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -12,54 +12,41 @@ fn stderr(command: &mut Command) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-#[test]
-fn a_quoted_or_padded_prefix_warns() {
-    let user = User::new();
-    let run = |prefix: &str, words: &str| stderr(user.lockattr(words).env("LOCKATTR_PREFIX", prefix));
-    assert_eq!(run("app:", "run -k k -- true"), "");
-    assert_eq!(run("ann's app:", "run -k k -- true"), "");
-    let holder = user.start_holder("--prefix app: -k k", "started; exec sleep 1000");
-    for (prefix, cause) in
-        [("\"app:\"", "quot"), ("'app:'", "quot"), ("app: ", "whitespace"), (" app:", "whitespace")]
-    {
-        for words in ["run -n -k k -- true", "list"] {
-            let warning = run(prefix, words);
-            assert!(warning.starts_with("lockattr: warning:") && warning.contains(cause), "{warning}");
-        }
-    }
-    terminate(holder);
-}
-
 #[cfg(feature = "postgres")]
 #[test]
-fn separate_tables_per_postgres_role_warn() {
+fn a_second_table_for_another_postgres_role_is_created_only_by_name() {
     use crate::servers::Server;
     use crate::servers::postgres::{Postgres, execute};
 
     let server = Server::start(Postgres::default()).unwrap();
     let roles = "create user app; create user cron; create schema authorization app; create schema authorization cron";
     execute(&server.url(), roles).unwrap();
-    let run = |role: &str, parameter: &str| {
+    let call = |role: &str, parameter: &str, line: &str, expected: i32| {
         let url = format!("{}&{parameter}", server.url().replace("postgres@", &format!("{role}@")));
-        stderr(&mut User::with_url(&url).lockattr("run -k k -- true"))
+        User::with_url(&url).call(line, expected)
     };
-    assert_eq!(run("app", "lockattr_migrate=true"), "");
-    let cron = server.url().replace("postgres@", "cron@");
-    assert!(run("cron", "lockattr_migrate=true").contains("schema `app`"), "it has created a second table");
-    assert!(stderr(&mut User::with_url(&cron).lockattr("migrate")).contains("schema `app`"));
-    let denied = User::with_url(&format!("{cron}&lockattr_table=app.lockattr_lock"))
-        .lockattr("list")
-        .output()
-        .unwrap();
-    assert!(output_text(&denied).contains("grant usage on schema"), "{}", output_text(&denied));
-    assert_eq!(run("cron", "lockattr_migrate=true"), "", "a tenant is told of a table that it cannot use");
+    let run = "run -k k -- true";
+    assert_eq!(call("app", "lockattr_migrate=true", run, 0), "");
+    for line in [run, "migrate"] {
+        let text = call("cron", "lockattr_migrate=true", line, 69);
+        assert!(text.contains("`lockattr_table=app.lockattr_lock`"), "{text}");
+    }
+    let denied = call("cron", "lockattr_table=app.lockattr_lock", "list", 69);
+    assert!(denied.contains("grant usage on schema"), "{denied}");
+
+    assert_eq!(call("cron", "lockattr_migrate=true&lockattr_table=cron.lockattr_lock", run, 0), "");
+    assert_eq!(
+        call("cron", "lockattr_migrate=true", run, 0),
+        "",
+        "a tenant is told of a table that it cannot use"
+    );
     execute(&server.url(), "grant pg_read_all_data to app, cron").unwrap();
     for (role, other) in [("cron", "app"), ("app", "cron")] {
-        let warning = run(role, "lockattr_migrate=true");
+        let warning = call(role, "lockattr_migrate=true", run, 0);
         assert!(warning.contains(&format!("uses the table `{role}.lockattr_lock`")), "{warning}");
         assert!(warning.contains(&format!("schema `{other}`")), "{warning}");
     }
-    assert_eq!(run("cron", "lockattr_table=cron.lockattr_lock"), "");
+    assert_eq!(call("cron", "lockattr_table=cron.lockattr_lock", run, 0), "");
 }
 
 #[test]
@@ -80,7 +67,7 @@ fn a_line_on_stderr_is_written_with_one_call() {
 
 #[cfg(feature = "postgres")]
 #[test]
-fn findings_are_printed_only_where_somebody_is_looking() {
+fn a_finding_that_leaves_no_guarantee_is_printed_once_by_every_call() {
     use crate::servers::Server;
     use crate::servers::postgres::{Postgres, execute};
 
@@ -92,16 +79,42 @@ fn findings_are_printed_only_where_somebody_is_looking() {
     for (command, expected) in [
         ("migrate", [true; 3]),
         ("run -v -k k -- true", [true, false, false]),
-        ("run -v --json -k k -- true", [false; 3]),
-        ("run -k k -- true", [false; 3]),
-        ("list", [false; 3]),
+        ("run -v --json -k k -- true", [true, false, false]),
+        ("run -k k -- true", [true, false, false]),
+        ("list", [true, false, false]),
     ] {
         let text = stderr(&mut user.lockattr(command));
         assert_eq!(
-            ["`fsync`", "revoke", "publication"].map(|word| text.contains(word)),
-            expected,
+            ["`fsync`", "revoke", "publication"]
+                .map(|word| text.lines().filter(|line| line.contains(word)).count()),
+            expected.map(usize::from),
             "{command}: {text}"
         );
+    }
+
+    execute(&server.url(), "drop publication every; alter table lockattr_lock set unlogged").unwrap();
+    let text = stderr(&mut user.lockattr("run -k k -- true"));
+    assert!(text.to_lowercase().contains("unlogged"), "{text}");
+}
+
+#[cfg(all(feature = "mysql", feature = "postgres", feature = "redis"))]
+#[test]
+fn a_run_on_a_stock_server_prints_nothing() {
+    use crate::servers::Server;
+    use crate::servers::mariadb::MariaDb;
+    use crate::servers::postgres::Postgres;
+    use crate::servers::redis::{Redis, with_grace};
+
+    // With a wait, a progress line would name the grace period of the new Redis.
+    let assert_quiet = |user: User| assert_eq!(user.call("run -n -k k -- true", 0), "");
+    assert_quiet(User::new());
+    for server in [
+        Server::start(Redis::default()),
+        Server::start(Postgres::default().migrating()),
+        Server::start(MariaDb::default().migrating()),
+    ] {
+        let server = server.unwrap();
+        assert_quiet(User::with_url(&with_grace(&server.url())));
     }
 }
 
@@ -114,10 +127,13 @@ fn unknown_url_parameters_are_named_only_where_somebody_is_looking() {
 
     for server in [Server::start(Postgres::default()), Server::start(MariaDb::default())] {
         let server = server.unwrap();
-        let user = User::with_url(&format!("{}&prefix=staging&lockatr_table=hunter2", server.url()));
+        let refusal = User::with_url(&format!("{}&prefix=staging", server.url())).call("migrate", 64);
+        assert!(refusal.contains("`prefix=`") && refusal.contains("--prefix"), "{refusal}");
+
+        let user = User::with_url(&format!("{}&lockatr_table=hunter2", server.url()));
         for command in ["migrate", "doctor --json", "run -v -k k -- true"] {
             let text = output_text(&user.lockattr(command).output().unwrap());
-            let words = ["`prefix=`", "`lockatr_table=`", "`lockattr_table=`", "`--prefix`"];
+            let words = ["`lockatr_table=`", "`lockattr_table=`"];
             assert!(
                 words.iter().all(|word| text.contains(word)) && !text.contains("hunter2"),
                 "{command}: {text}"
