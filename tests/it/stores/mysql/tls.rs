@@ -50,6 +50,8 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     let authority = Authority::new();
     let (server, bob) = (start(&authority).await, authority.issue(&["bob"]));
     let (ca, cert, key) = (authority.ca.display(), bob.cert.display(), bob.key.display());
+    let other_authority = Authority::new();
+    let unrelated = other_authority.ca.display();
     let url = format!("jdbc:mysql://{}/app?user=ann&password=hunter2", server.0.endpoint.address());
 
     for (query, is_unverified) in [
@@ -60,6 +62,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), true),
         (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
         (format!("sslca={ca}"), true),
+        (format!("ssl-ca={unrelated}&ssl-mode=required"), true),
         ("ssl=true&insecure=true".to_owned(), true),
     ] {
         let store = MySqlStore::connect(&format!("{url}&{query}")).await.expect(&query);
@@ -69,7 +72,11 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         assert_eq!(warns, is_unverified, "{query}");
     }
 
+    // The certificate lacks this name, like those that MySQL generates.
+    MySqlStore::connect(&format!("{url}&ssl-ca={ca}").replace("127.0.0.1", "localhost")).await.unwrap();
+
     for (url, words) in [
+        (format!("{url}&ssl-ca={unrelated}"), "`ssl-ca=` turned on"),
         (format!("{url}&sslaccept=strict"), "not trusted"),
         (format!("{url}&ssl-mode=required&channel_binding=require"), "`channel_binding=prefer`"),
         (format!("{url}&ssl=true"), "not trusted"),
@@ -81,6 +88,17 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     ] {
         let text = permanent_error(MySqlStore::connect(&url).await);
         assert!(text.contains(words) && !text.contains("disable"), "{url}: {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_huge_file_is_rejected_before_connecting() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    file.as_file().set_len(17 << 20).unwrap();
+    for name in ["ca", "ssl-ca", "ssl-cert", "ssl-key"] {
+        let url = format!("mysql://ann@127.0.0.1:1/app?{name}={}", file.path().display());
+        let text = MySqlStore::connect(&url).await.unwrap_err().to_string();
+        assert!(text.contains("16 MiB"), "{name}: {text}");
     }
 }
 

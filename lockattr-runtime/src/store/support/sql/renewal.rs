@@ -7,20 +7,31 @@ use sqlx::error::DatabaseError;
 use sqlx::{ConnectOptions as _, Error};
 
 use super::driver::{Options, SqlDriver};
+use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::renewed_files::TlsFiles;
 use crate::store::support::tls::{PemContents, TlsUrlSettings};
 
-/// Reads the files that `hosts` share, and gives the driver their contents, so that a later change can be recognized.
-pub(super) fn read_tls_files<DB: SqlDriver>(hosts: &mut [Options<DB>]) -> TlsFiles {
+fn tls_file_paths<DB: SqlDriver>(options: &Options<DB>) -> TlsUrlSettings {
     // The paths have no getters, and may come from the environment.
     let mut paths = TlsUrlSettings::default();
-    for (name, value) in DB::anonymized(&hosts[0]).to_url_lossy().query_pairs() {
+    for (name, value) in DB::anonymized(options).to_url_lossy().query_pairs() {
         if let Some(path) = value.strip_prefix("file: ") {
             paths.apply_if_tls_parameter(&name, path).ok();
         }
     }
+    paths
+}
 
-    let files = TlsFiles::new(paths);
+/// A file that [`read_tls_files`] rejects is left to the driver, which would read it whole.
+pub(crate) fn reject_huge_tls_files<DB: SqlDriver>(options: &Options<DB>) -> Result<(), String> {
+    let TlsUrlSettings { ca, cert, key, .. } = tls_file_paths::<DB>(options);
+    let mut paths = [ca, cert, key].into_iter().flatten();
+    paths.try_for_each(|path| reject_huge_file(path.as_ref()).map_err(|why| format!("the TLS file {why}")))
+}
+
+/// Reads the files that `hosts` share, and gives the driver their contents, so that a later change can be recognized.
+pub(super) fn read_tls_files<DB: SqlDriver>(hosts: &mut [Options<DB>]) -> TlsFiles {
+    let files = TlsFiles::new(tls_file_paths::<DB>(&hosts[0]));
     if let Some(pem) = &files.initial {
         for host in hosts {
             *host = DB::with_pem(host.clone(), pem);

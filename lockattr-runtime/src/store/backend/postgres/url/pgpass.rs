@@ -9,6 +9,7 @@ use sqlx::postgres::{PgConnectOptions, Postgres};
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::rt::sync::Mutex;
+use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::sql::url::{query_pairs, split_at_hosts};
 use crate::store::support::sql::{Reread, SqlDriver as _};
 use crate::store::support::url::percent_decode;
@@ -21,12 +22,21 @@ pub(super) fn is_used_by(url: &str) -> bool {
         && env::var_os("PGPASSWORD").is_none()
 }
 
+/// The driver also reads the default file, if the one in `PGPASSFILE` has no matching line.
+pub(super) fn reject_huge_files() -> Result<(), String> {
+    let mut paths = [path(), default_path()].into_iter();
+    paths.try_for_each(|path| reject_huge_file(&path).map_err(|why| format!("the password file {why}")))
+}
+
 /// Reads the file again, after the server has rejected the password in `rejected`.
 pub(crate) fn reread(url: &str, rejected: &PgConnectOptions) -> Reread {
     let path = path();
     // Opening a pipe again would block.
     if path.metadata().is_ok_and(|file| !file.is_file()) {
         return Reread::Unchanged(format!("the password file {} is not a regular file", path.display()));
+    }
+    if let Err(why) = reject_huge_files() {
+        return Reread::Unchanged(why);
     }
     match without_logging(|| url.parse()).ok().as_ref().and_then(password) {
         Some(current) if Some(&current) != password(rejected).as_ref() => Reread::Changed(current),
@@ -40,14 +50,16 @@ fn password(options: &PgConnectOptions) -> Option<String> {
 }
 
 fn path() -> PathBuf {
-    let default = || {
-        if cfg!(windows) {
-            Some(PathBuf::from(env::var_os("APPDATA")?).join("postgresql/pgpass.conf"))
-        } else {
-            Some(env::home_dir()?.join(".pgpass"))
-        }
+    env::var_os("PGPASSFILE").map_or_else(default_path, PathBuf::from)
+}
+
+fn default_path() -> PathBuf {
+    let path = if cfg!(windows) {
+        env::var_os("APPDATA").map(|directory| Path::new(&directory).join("postgresql/pgpass.conf"))
+    } else {
+        env::home_dir().map(|home| home.join(".pgpass"))
     };
-    env::var_os("PGPASSFILE").map(PathBuf::from).or_else(default).unwrap_or_default()
+    path.unwrap_or_default()
 }
 
 fn describe_file(path: &Path, has_password: bool) -> String {
