@@ -55,6 +55,9 @@ fn a_prefix_variable_with_the_remains_of_an_env_file_is_refused() {
             assert!(code == 64 && text.contains("env file") && text.contains("--prefix"), "{prefix}: {text}");
         }
     }
+    let fresh = User::with_url("sqlite:new.db");
+    assert_eq!(code_and_output(fresh.lockattr("run -k k -- true").env("LOCKATTR_PREFIX", "''")).0, 64);
+    assert!(!fresh.file("new.db").exists());
     for prefix in ["shop:", "ann's shop:", "team#1:"] {
         assert_eq!(call("run -k k -- true", prefix), (0, String::new()), "{prefix}");
     }
