@@ -16,8 +16,8 @@ async fn connect(user: &str, edit: impl Fn(String) -> String) -> Result<Kubernet
 }
 
 #[track_caller]
-fn assert_refused(result: Result<KubernetesStore, LockError>, words: &[&str]) {
-    let Err(LockError::Setup { reason, .. }) = &result else { panic!("{words:?}: {result:?}") };
+fn assert_refused(result: &Result<KubernetesStore, LockError>, words: &[&str]) {
+    let Err(LockError::Setup { reason, .. }) = result else { panic!("{words:?}: {result:?}") };
     assert!(words.iter().all(|word| reason.contains(word)), "{reason}");
 }
 
@@ -26,7 +26,7 @@ async fn deep_nesting_does_not_overflow_the_stack() {
     let nested = |depth: usize| format!("\nextra:\n{}1\n", "- ".repeat(depth - 1));
     connect("", |config| config + &nested(32)).await.unwrap();
     for depth in [33, 1900] {
-        assert_refused(connect("", |config| config + &nested(depth)).await, &["32 levels", "line 5"]);
+        assert_refused(&connect("", |config| config + &nested(depth)).await, &["32 levels", "line 5"]);
     }
 
     // No line is deep, but each one contains the last.
@@ -34,7 +34,7 @@ async fn deep_nesting_does_not_overflow_the_stack() {
     for n in 1..90 {
         writeln!(aliases, "a{n}: &a{n} {}*a{}{}", "[".repeat(20), n - 1, "]".repeat(20)).unwrap();
     }
-    assert_refused(connect("", |config| config + &aliases).await, &["line"]);
+    assert_refused(&connect("", |config| config + &aliases).await, &["line"]);
 
     let plugin = format!("exec: {{ command: echo, args: ['{}1'] }}", "- ".repeat(1900));
     assert!(retryable_error(connect(&plugin, |config| config).await).contains("ExecCredential"));
@@ -47,13 +47,13 @@ async fn a_huge_file_is_refused_if_it_would_be_read() {
     let huge = file.path().display();
 
     let url = format!("kubernetes://locks?kubeconfig={huge}");
-    assert_refused(KubernetesStore::connect(&url).await, &["kubeconfig", "16 MiB"]);
+    assert_refused(&KubernetesStore::connect(&url).await, &["kubeconfig", "16 MiB"]);
     for field in ["client-certificate", "client-key", "tokenFile"] {
-        assert_refused(connect(&format!("{field}: '{huge}'"), |config| config).await, &[field, "16 MiB"]);
+        assert_refused(&connect(&format!("{field}: '{huge}'"), |config| config).await, &[field, "16 MiB"]);
     }
     let ca = format!("certificate-authority: '{huge}', unused:");
     let result = connect("", |config| config.replace("certificate-authority:", &ca)).await;
-    assert_refused(result, &["certificate-authority", "16 MiB"]);
+    assert_refused(&result, &["certificate-authority", "16 MiB"]);
 
     let unused = format!("users: [{{ name: other, user: {{ tokenFile: '{huge}' }} }}, ");
     connect("", |config| config.replace("users: [", &unused)).await.unwrap();
