@@ -26,7 +26,7 @@ fn every_subcommand_that_uses_a_store_needs_a_url() {
 }
 
 #[test]
-fn the_error_has_the_url_of_the_former_default_file() {
+fn the_former_default_file_is_named_and_its_tickets_are_released() {
     let user = User::with_url("");
     for (variable, state) in [("XDG_STATE_HOME", "50% #1"), ("HOME", "50% #1/.local/state")] {
         let directory = user.file(state).join("lockattr");
@@ -34,13 +34,20 @@ fn the_error_has_the_url_of_the_former_default_file() {
         let mut acquire = user.lockattr("acquire -k deploy --expires 10m --url sqlite:locks.db");
         let (_, ticket) = code_and_output(acquire.current_dir(directory));
 
-        let mut release = user.lockattr("release");
-        release.env("LOCKATTR_TICKET", ticket.trim()).env_remove("LOCKATTR_URL").env_remove("XDG_STATE_HOME");
-        let (code, text) = code_and_output(release.env(variable, user.file("50% #1")));
+        let call = |line: &str| {
+            let mut command = user.lockattr(line);
+            command
+                .env("LOCKATTR_TICKET", ticket.trim())
+                .env_remove("LOCKATTR_URL")
+                .env_remove("XDG_STATE_HOME");
+            code_and_output(command.env(variable, user.file("50% #1")))
+        };
+        let (code, text) = call("renew");
         assert_eq!(code, 64, "{text}");
 
         let url = text.split_whitespace().last().unwrap();
-        assert_eq!(code_and_output(release.args(["--url", url])), (0, String::new()), "{text}");
+        assert_eq!(call(&format!("renew --url {url}")).0, 0, "{text}");
+        assert_eq!(call("release"), (0, String::new()));
     }
 }
 
