@@ -88,6 +88,7 @@ fn a_schedule_needs_a_zone_where_the_systems_would_move_it() {
         ("Europe/Berlin", "'*/5 * * * *'", 0),
         ("Europe/Berlin", "'0 30 * ? * *'", 0),
         ("Europe/Berlin", "@hourly", 0),
+        ("Europe/Berlin", "'0 */1 * * *'", 0),
         ("Europe/Berlin", "1d", 0),
         ("Europe/Berlin", "@daily --time-zone Europe/Berlin", 0),
         ("Europe/Berlin", "'TZ=UTC 30 2 * * *'", 0),
