@@ -2,11 +2,13 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixDatagram;
-use std::process::Command;
 
-use crate::support::{User, output_text};
+use crate::support::User;
+#[cfg(feature = "postgres")]
+use crate::support::output_text;
 
-fn stderr(command: &mut Command) -> String {
+#[cfg(feature = "postgres")]
+fn stderr(command: &mut std::process::Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{}", output_text(&output));
     String::from_utf8(output.stderr).unwrap()
@@ -47,6 +49,14 @@ fn a_second_table_for_another_postgres_role_is_created_only_by_name() {
         assert!(warning.contains(&format!("schema `{other}`")), "{warning}");
     }
     assert_eq!(call("cron", "lockattr_table=cron.lockattr_lock", run, 0), "");
+
+    // `lockattr_table=` cannot name this schema, and `public` is the likeliest to be meant.
+    execute(&server.url(), r#"create user "my-app"; create schema authorization "my-app""#).unwrap();
+    assert_eq!(call("postgres", "lockattr_migrate=true&lockattr_table=public.lockattr_lock", run, 0), "");
+    let separate = "options=-csearch_path%3D%22my-app%22";
+    let text = call("my-app", "lockattr_migrate=true", run, 69);
+    assert!(text.contains("`lockattr_table=public.lockattr_lock`") && text.contains(separate), "{text}");
+    call("my-app", &format!("lockattr_migrate=true&{separate}"), run, 0);
 }
 
 #[test]
