@@ -288,3 +288,9 @@ async fn the_audit_warns_about_a_single_member() {
             && audit.findings.iter().any(|finding| finding.text.contains("three members"))
     );
 }
+
+#[tokio::test]
+async fn a_comment_in_the_path_is_refused() {
+    let error = EtcdStore::connect("etcd://127.0.0.1:1/shop # production").await.unwrap_err();
+    assert!(error.to_string().contains("`#` comment"), "{error}");
+}

@@ -328,3 +328,9 @@ async fn a_single_server_is_an_audit_finding_and_a_hang_is_a_store_failure() {
     assert!(audit.level == Level::P2 && audit.findings[0].text.contains("three members"), "{audit:?}");
     common::a_server_that_hangs_is_a_store_failure_within_the_wait(&server, store).await;
 }
+
+#[tokio::test]
+async fn a_comment_in_the_path_is_refused() {
+    let error = ZooKeeperStore::connect("zookeeper://127.0.0.1:1/shop # production").await.unwrap_err();
+    assert!(error.to_string().contains("`#` comment"), "{error}");
+}
