@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::probe::{CheckError, KeyProbe, ProbeLease};
 use crate::lease::{Released, Renewed};
 use crate::rt::future::BoxFuture;
-use crate::rt::future::join_all;
 
 pub(super) type CheckFn = for<'a> fn(&'a KeyProbe<'a>) -> BoxFuture<'a, Result<(), CheckError>>;
 

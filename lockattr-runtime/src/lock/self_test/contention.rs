@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::CheckOutcome;
 use crate::error::LockError;
 use crate::held::Held;
 use crate::lock::guard::Guard;
 use crate::lock::locker::Locker;
-use crate::rt::future::join_all;
 use crate::rt::sync::Mutex;
 
 pub(super) const NAME: &str = "contention";

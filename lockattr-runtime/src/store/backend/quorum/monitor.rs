@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::round::DynStore;
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::rt::future::{BoxFuture, join_all};
+use crate::rt::future::BoxFuture;
 use crate::store::contract::{Occasion, ServerMonitor};
 use crate::time::Moment;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use sqlx::Connection as _;
 use tokio::time::timeout;
 
 use super::dial::{self, CONNECT_TIMEOUT};
 use super::driver::{Options, SqlDriver};
 use super::{MarkerRequest, TableName};
-use crate::rt::future::join_all;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
 

@@ -5,13 +5,13 @@ pub(super) mod scan;
 use std::time::Duration;
 
 use async_nats::HeaderMap;
+use futures_util::future::join;
 use serde_json::{Value, json};
 
 use super::codec::Entry;
 use super::connection::bucket::{Bucket, Reading};
 use super::error;
 use crate::error::StoreError;
-use crate::rt::future::join;
 use crate::store::adapter::cells::{Cell, format};
 use crate::time::Moment;
 

@@ -5,13 +5,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+
 use super::topology::cluster::Cluster;
 use super::topology::slots::hash_slot;
 use super::transport::marker::{self, Findings};
 use super::transport::node::Node;
 use crate::error::StoreError;
 use crate::lease::Lease;
-use crate::rt::future::{BoxFuture, join_all};
+use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::CHECK_SERVER;
