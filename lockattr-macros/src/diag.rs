@@ -38,25 +38,10 @@ pub(crate) fn closest_match<'a>(given: &str, known: impl IntoIterator<Item = &'a
     let allowed = 1 + given.chars().count() / 4;
     known
         .into_iter()
-        .map(|name| (edit_distance(given, name), name))
+        .map(|name| (strsim::levenshtein(given, name), name))
         .filter(|(distance, _)| *distance <= allowed)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, name)| name)
-}
-
-/// The Levenshtein distance: the number of insertions, deletions and substitutions that turn `a` into `b`.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut corner = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.chars().enumerate() {
-            let replaced = corner + usize::from(x != y);
-            corner = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(corner + 1);
-        }
-    }
-    row[b.chars().count()]
 }
 
 #[cfg(test)]
