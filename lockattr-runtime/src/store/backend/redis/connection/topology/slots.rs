@@ -1,13 +1,16 @@
 //! Which node of a cluster has a key: each key lies in one of 16384 slots, and each slot on one primary.
 //!
-//! The driver's `Slot::for_key` is not used: it needs the whole `cluster` feature, for a checksum of a few lines.
+//! The driver's `Slot::for_key` is not used: it needs the whole `cluster` feature.
 
 use std::sync::Arc;
 
+use crc::{CRC_16_XMODEM, Crc};
 use redis::{Cmd, Value};
 
 /// The number of hash slots in every Redis Cluster.
 const SLOT_COUNT: u16 = 16_384;
+/// The checksum that the Redis Cluster specification prescribes.
+const CRC_16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// Host and port of a node.
 pub(super) type Address = (Arc<str>, u16);
@@ -23,14 +26,7 @@ pub(super) fn cluster_slots_command() -> Cmd {
 pub(crate) fn hash_slot(key: &str) -> u16 {
     let tag = key.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let hashed = tag.map(|(tag, _)| tag).filter(|tag| !tag.is_empty()).unwrap_or(key);
-    // CRC-16 with the polynomial x^16 + x^12 + x^5 + 1, as the specification of Redis Cluster has it.
-    let sum =
-        hashed.bytes().fold(0_u16, |sum, byte| {
-            (0..8).fold(sum ^ u16::from(byte) << 8, |sum, _| {
-                if sum & 0x8000 == 0 { sum << 1 } else { sum << 1 ^ 0x1021 }
-            })
-        });
-    sum % SLOT_COUNT
+    CRC_16.checksum(hashed.as_bytes()) % SLOT_COUNT
 }
 
 /// Parses the `host:port` in a `MOVED` or `ASK` redirect. If the host is missing, uses `queried_host`, the host of the
