@@ -3,10 +3,10 @@
 //! Invariant: the records come from the file that is currently at the store's path, and the transaction holds that
 //! file's write lock.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
@@ -18,6 +18,9 @@ use crate::lease::Lease;
 use crate::store::contract::pin::PinStore;
 use crate::store::dispatch::Priority;
 use std::sync::Arc;
+
+/// The bytes to percent-encode in the path of a `file:` URI.
+const URI_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 /// How long `is_pinned` waits for the file's write lock before concluding that a pinning transaction holds it. Ordinary
 /// requests hold the write lock only briefly.
@@ -125,17 +128,7 @@ async fn ensure_attached(
     }
 
     // Use a URI, whose `mode=rw` prevents the file from being created.
-    let mut uri = "file:".to_owned();
-    for byte in path.as_os_str().as_encoded_bytes() {
-        if byte.is_ascii_alphanumeric() || b"/-_.".contains(byte) {
-            uri.push(char::from(*byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(uri, "%{byte:02X}");
-        }
-    }
-    uri.push_str("?mode=rw");
-
+    let uri = format!("file:{}?mode=rw", percent_encode(path.as_os_str().as_encoded_bytes(), URI_PATH));
     sqlite.execute(sqlx::query("attach ? as ?").persistent(false).bind(uri).bind(&ours)).await?;
     Ok(ours)
 }
