@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use etcd_client::{BalancedChannelBuilder, Channel, TlsOptions};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use tokio::sync::mpsc;
@@ -40,12 +38,8 @@ impl BalancedChannelBuilder for UnverifiedTlsChannelBuilder {
 }
 
 fn signature_verification_algorithms() -> WebPkiSupportedAlgorithms {
-    if let Some(provider) = CryptoProvider::get_default() {
-        return provider.signature_verification_algorithms;
-    }
     #[cfg(feature = "etcd-tls")]
-    #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crate::store::support::tls::default_provider_or_ring();
     #[cfg(not(feature = "etcd-tls"))]
     #[allow(deprecated, reason = "nothing else selects the provider from rustls's features")]
     let provider = Arc::clone(rustls::ClientConfig::builder().crypto_provider());

@@ -63,10 +63,8 @@ impl Response {
 
 impl Connection {
     pub(super) fn new(mut config: Config, entries: ClusterAndUserDescriptions) -> Self {
-        // Install a default rustls crypto provider: the driver panics if two are compiled in and neither is installed.
         #[cfg(feature = "kubernetes")]
-        #[allow(deprecated, reason = "the provider that rustls prefers needs more tools to build")]
-        rustls::crypto::ring::default_provider().install_default().ok();
+        crate::store::support::tls::ensure_default_provider();
         config.default_retry = false;
         let withholds_credentials = entries.withholds_credentials;
         let clients = Arc::new(ClientCache::new(config, entries));
