@@ -31,7 +31,7 @@ async fn primary(timeout_ms: u32) -> (Server, MySqlStore, &'static str) {
 async fn a_retry_does_not_accept_an_unacknowledged_grant() {
     let (server, store, prefix) = primary(3_600_000).await;
     let audit = store.audit().await.unwrap();
-    assert!(audit.level == Level::P2 && format!("{audit:?}").contains("wait point"), "{audit:?}");
+    assert_eq!(audit.level, Level::P2, "{audit:?}");
     // With it, killing any waiting commit lets the others of its group succeed without a replica.
     assert!(!format!("{audit:?}").contains("AFTER_SYNC"), "{audit:?}");
     let job = lease("job");

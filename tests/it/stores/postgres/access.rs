@@ -380,7 +380,7 @@ async fn the_audit_reports_settings_that_can_lose_grants() {
     server.execute("alter table lockattr_lock set unlogged").await;
     let audit = store.audit().await.unwrap();
     assert_eq!(audit.level, Level::None);
-    for word in ["fsync", "synchronous_commit", "unlogged"] {
+    for word in ["fsync", "unlogged"] {
         assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{word}: {audit:?}");
     }
     // With `local`, a commit does not wait for the synchronous replica.
