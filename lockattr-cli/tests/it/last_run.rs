@@ -241,5 +241,5 @@ fn redis_keeps_a_plain_run_for_a_week() {
     let server = Server::start(Redis::default()).unwrap();
     assert!(User::with_url(&server.url()).run_script("-k k", "true").status().unwrap().success());
     let reply = Redis::send(server.endpoint.address(), &["TTL", "lockattr:k"]).unwrap();
-    assert!(reply[1..].trim().parse::<u32>().unwrap() > 7 * 24 * 3600, "{reply}");
+    assert!(reply[1..].trim().parse::<u32>().unwrap() > 7 * 24 * 3600 - 60, "{reply}");
 }

@@ -68,7 +68,7 @@ async fn unused_records_get_a_redis_ttl() {
         let store = server.store().await;
         let lasts = |key: &str, min: i64| {
             let left = server.query::<i64>(&["PTTL", key]);
-            assert!((min..=min + 3_070_000).contains(&left), "{policy}: {left}");
+            assert!((min..=min + 80_000).contains(&left), "{policy}: {left}");
         };
         let used = |key: &str| if is_safe { lasts(key, WEEK_MS) } else { lasts(key, -1) };
 
@@ -146,10 +146,9 @@ async fn the_retention_option_sets_the_redis_ttl() {
     let store = RedisStore::connect(&url).await.unwrap();
     must_acquire(&store, &lease("job")).await;
     let left = server.query::<i64>(&["PTTL", "job"]);
-    assert!((7_200_000..=10_270_000).contains(&left), "{left}");
+    assert!((7_200_000..=7_270_000).contains(&left), "{left}");
 
-    // The next waiter may run the first release of lockattr, which can hold the key for a day without extending the
-    // record's Redis TTL.
+    // So does a queue grant.
     let (watch, held) = (store.watch().unwrap(), lease("next"));
     must_acquire(&store, &held).await;
     let next = lease("next");
@@ -157,9 +156,10 @@ async fn the_retention_option_sets_the_redis_ttl() {
     while !matches!(store.join(&next, waiting()).await, Ok(Acquired::Taken { queued: true, .. })) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    server.execute(&["PERSIST", "next"]);
     store.release(&held, None).await.unwrap();
     let left = server.query::<i64>(&["PTTL", "next"]);
-    assert!(left > 86_400_000, "{left}");
+    assert!((7_200_000..=7_270_000).contains(&left), "{left}");
 }
 
 /// Other applications may have millions of keys in the database.

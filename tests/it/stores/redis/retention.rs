@@ -10,11 +10,11 @@ use super::server::Server;
 const HOUR: Duration = Duration::from_secs(3600);
 const REPORT: &str = "constant";
 
-/// Asserts that the record of `key` has a TTL of `hours`, plus the margin and at most one lease.
+/// Asserts that the record of `key` has a TTL of `hours`, plus at most one lease.
 #[track_caller]
 fn assert_kept_for(server: &Server, key: &str, hours: i64) {
     let left: i64 = server.query(&["TTL", &format!("lockattr:{key}")]);
-    assert!((2940..=3061).contains(&(left - hours * 3600)), "{key}: {left} s");
+    assert!((-60..=61).contains(&(left - hours * 3600)), "{key}: {left} s");
 }
 
 async fn run(request: LockBuilder) {
