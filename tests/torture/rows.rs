@@ -74,13 +74,6 @@ pub(crate) enum StoreKind {
     Broken(Fault),
 }
 
-impl StoreKind {
-    /// Whether it accepts `lockattr_fast_sharing`.
-    pub(crate) fn has_edits(self) -> bool {
-        matches!(self, Self::Redis | Self::Sentinel | Self::Cluster | Self::Postgres)
-    }
-}
-
 /// One store under one fault.
 #[expect(clippy::struct_excessive_bools, reason = "the workloads are independent")]
 #[derive(Clone, Copy, Debug)]
@@ -89,8 +82,6 @@ pub(crate) struct Row {
     pub(crate) nemesis: Nemesis,
     /// Whether some clients take read locks or permits, while others want the key exclusively.
     pub(crate) is_shared: bool,
-    /// Whether they use `lockattr_fast_sharing`.
-    pub(crate) is_fast: bool,
     /// Whether each client has so many tasks that its requests are batched, or its steps on shared keys combined.
     pub(crate) is_batched: bool,
     /// Whether they share so many keys that their steps are batched instead of combined.
@@ -113,9 +104,8 @@ impl Row {
         let batched = if self.is_batched { ", batched" } else { "" };
         let jobs = if self.runs_jobs { ", jobs" } else { "" };
         let tenants = if self.has_tenants { ", tenants" } else { "" };
-        let fast = if self.is_fast { ", fast" } else { "" };
         format!(
-            "{}{}{fast}{batched}{tenants}{jobs}",
+            "{}{}{batched}{tenants}{jobs}",
             self.nemesis.name(),
             if self.is_shared { ", shared" } else { "" }
         )
@@ -315,12 +305,10 @@ const QUORUM_FAULTS: [(Nemesis, u64); 14] = [
 
 /// Runs in which clients share keys. Several holders have their leases in one record, which has to survive crashes and
 /// lost responses.
-const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 11] = [
+const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 9] = [
     (StoreKind::Memory, Nemesis::Cancel, 3),
     (StoreKind::Sqlite, Nemesis::Kill, 8),
     (StoreKind::Sqlite, Nemesis::KillTakeover, 6),
-    (StoreKind::Redis, Nemesis::ReplyLost, 6),
-    (StoreKind::Postgres, Nemesis::Kill, 8),
     (StoreKind::Mysql, Nemesis::ReplyLost, 6),
     (StoreKind::Mongodb, Nemesis::Kill, 8),
     (StoreKind::Kubernetes, Nemesis::ReplyLost, 8),
@@ -330,7 +318,7 @@ const SHARED_KEY_ROWS: [(StoreKind, Nemesis, u64); 11] = [
 ];
 
 /// Faults that repeat, delay or lose an edit of a group, or leave members behind.
-const FAST_SHARING_FAULTS: [Nemesis; 7] = [
+const EDIT_FAULTS: [Nemesis; 7] = [
     Nemesis::Kill,
     Nemesis::KillTakeover,
     Nemesis::Cancel,
@@ -369,7 +357,7 @@ fn data_loss_rows() -> impl Iterator<Item = Row> {
     let rows = [Redis, Sentinel, Cluster, Postgres, Mysql].into_iter().flat_map(|kind| {
         // Only some of a cluster's primaries have a key.
         let loss = row(kind, Nemesis::DataLoss, if kind == Cluster { 50 } else { 20 });
-        [loss, Row { is_shared: true, is_fast: kind.has_edits(), ..loss }]
+        [loss, Row { is_shared: true, ..loss }]
     });
     rows.chain([row(Quorum, Nemesis::DataLoss, 20)])
 }
@@ -398,42 +386,15 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 18] = [
 
 /// The rows of the default run, by their names.
 const SAMPLE: [&str; 36] = [
-    "memory panic",
-    "memory no-runtime",
-    "memory busy",
-    "sqlite fork",
-    "sqlite file-delete",
-    "sqlite kill, shared",
-    "redis cancel",
-    "redis pause",
-    "redis server-forgets",
-    "redis data-loss, shared, fast",
-    "redis server-evicts",
-    "redis calm",
-    "postgres reply-lost, batched",
-    "postgres clock-forward",
-    "postgres force",
-    "mysql late",
-    "mysql clock-back",
-    "mongodb half-open",
-    "mongodb clock-forward-delay",
-    "etcd kill",
-    "etcd delay",
-    "zookeeper reset",
-    "sentinel server-pause",
-    "cluster server-restart",
-    "quorum black-hole",
-    "dynamodb reply-lost",
-    "nats late",
-    "nats-cluster partition",
-    "nats-cluster cluster-restart",
-    "sqlite cancel, jobs",
-    "redis outage, jobs",
-    "sqlite kill-takeover",
-    "postgres async-commit-crash",
-    "redis reply-lost, shared, fast, batched",
-    "postgres reply-lost, shared, batched",
-    "redis cancel, shared, batched",
+    "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
+    "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis data-loss, shared",
+    "redis server-evicts", "redis calm", "postgres reply-lost, batched", "postgres clock-forward",
+    "postgres force", "mysql late", "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay",
+    "etcd kill", "etcd delay", "zookeeper reset", "sentinel server-pause", "cluster server-restart",
+    "quorum black-hole", "dynamodb reply-lost", "nats late", "nats-cluster partition",
+    "nats-cluster cluster-restart", "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover",
+    "postgres async-commit-crash", "redis reply-lost, shared, batched",
+    "postgres reply-lost, shared, batched", "redis cancel, shared, batched",
 ];
 
 /// How long `etcd kill` lasts in the default run, which every change has to wait for. That is enough for several kills.
@@ -463,16 +424,7 @@ pub(crate) fn sample() -> Result<Vec<Row>, String> {
 }
 
 fn row(kind: StoreKind, nemesis: Nemesis, seconds: u64) -> Row {
-    Row {
-        kind,
-        nemesis,
-        is_shared: false,
-        is_fast: false,
-        is_batched: false,
-        has_tenants: false,
-        runs_jobs: false,
-        seconds,
-    }
+    Row { kind, nemesis, is_shared: false, is_batched: false, has_tenants: false, runs_jobs: false, seconds }
 }
 
 /// The stores whose servers' clocks cannot be set.
@@ -550,15 +502,14 @@ pub(crate) fn all() -> Vec<Row> {
         rows.push(row(StoreKind::Quorum, nemesis, seconds));
     }
 
-    rows.extend(
-        SHARED_KEY_ROWS
-            .map(|(kind, nemesis, seconds)| Row { is_shared: true, ..row(kind, nemesis, seconds) }),
-    );
-    let fast = |kind, nemesis, seconds| Row { is_shared: true, is_fast: true, ..row(kind, nemesis, seconds) };
+    let shared = |kind, nemesis, seconds| Row { is_shared: true, ..row(kind, nemesis, seconds) };
+    rows.extend(SHARED_KEY_ROWS.map(|(kind, nemesis, seconds)| shared(kind, nemesis, seconds)));
     for kind in [StoreKind::Redis, StoreKind::Postgres] {
-        rows.extend(FAST_SHARING_FAULTS.map(|nemesis| fast(kind, nemesis, 6)));
+        rows.extend(EDIT_FAULTS.map(|nemesis| shared(kind, nemesis, 6)));
     }
-    rows.extend([StoreKind::Sentinel, StoreKind::Cluster].map(|kind| fast(kind, Nemesis::ServerRestart, 10)));
+    rows.extend(
+        [StoreKind::Sentinel, StoreKind::Cluster].map(|kind| shared(kind, Nemesis::ServerRestart, 10)),
+    );
 
     for kind in [StoreKind::Redis, StoreKind::Postgres, StoreKind::Mysql, StoreKind::Mongodb] {
         rows.extend(BATCH_FAULTS.map(|nemesis| Row { is_batched: true, ..row(kind, nemesis, 4) }));
@@ -566,12 +517,10 @@ pub(crate) fn all() -> Vec<Row> {
     rows.extend(BATCH_FAULTS.map(|nemesis| Row {
         is_batched: true,
         has_tenants: true,
-        ..fast(StoreKind::Postgres, nemesis, 4)
+        ..shared(StoreKind::Postgres, nemesis, 4)
     }));
     for (kind, nemesis, seconds) in combining_rows() {
-        let combined = Row { is_shared: true, is_batched: true, ..row(kind, nemesis, seconds) };
-        rows.push(combined);
-        rows.extend(kind.has_edits().then_some(Row { is_fast: true, ..combined }));
+        rows.push(Row { is_batched: true, ..shared(kind, nemesis, seconds) });
     }
 
     rows.extend(

@@ -75,10 +75,6 @@ pub(crate) fn run(row: Row, seed: u64, seconds: u64, keep: bool) -> Result<Repor
     let job_window_offset = row.runs_jobs.then(jobs::centered_window_offset).transpose()?;
 
     let mut store = fixture.store_url.clone();
-    if row.is_shared && !row.is_fast && row.kind.has_edits() {
-        store += if store.contains('?') { "&" } else { "?" };
-        store += "lockattr_fast_sharing=false";
-    }
     if store.starts_with("nats:") && std::env::var_os("LOCKATTR_TEST_UNFAIR_NATS").is_none() {
         store += if store.contains('?') { "&fair=true" } else { "?fair=true" };
     }

@@ -16,7 +16,7 @@ use crate::stores::common::error_cause;
 
 const MAX_TOKEN: u64 = (1 << 53) - 1;
 
-/// Two clients of one server, both with fast sharing. Only `delayed` connects through the gate.
+/// Two clients of one server. Only `delayed` connects through the gate.
 pub(super) struct Clients<'a, S> {
     pub(super) gate: &'a Gate,
     pub(super) delayed: &'a S,

@@ -18,8 +18,6 @@ use self::conditions::Clients;
 use crate::rng::Rng;
 use crate::servers::proxy;
 
-const OPTION: &str = "lockattr_fast_sharing=true";
-const PLAIN: &str = "lockattr_fast_sharing=false";
 const HOUR: Duration = Duration::from_secs(3_600);
 const CRASHED_TTL: Duration = Duration::from_millis(1);
 const LABELS: [&str; 4] = ["", "it's \\ %1 (.*) $$ \u{1}", "a\nb\t1 2 3000 4 ", "lockattr group ü"];
@@ -230,29 +228,6 @@ async fn assert_no_conflicts(
     assert_eq!(send(direct, Request::Acquire, &reader("a")).await.0, "Taken");
 }
 
-/// A process without the option needs at most a second write for `request`.
-async fn assert_gets_through(gate: &Gate, plain: &impl Store, direct: &impl Store, request: Request) {
-    let own = lease("c", 0, Mode::Shared);
-    send(plain, Request::Acquire, &own).await;
-    let other = lease("c", 1, Mode::Shared);
-    let meanwhile = async {
-        send(direct, Request::Acquire, &other).await;
-        gate.is_armed.store(true, SeqCst);
-        gate.opened.notify_one();
-        gate.reached.notified().await;
-        direct.release(&other, None).await.unwrap();
-    };
-    gate.is_armed.store(true, SeqCst);
-    gate.writes.store(0, SeqCst);
-    let ((response, _), ()) = tokio::join!(send(plain, request, &own), async {
-        gate.reached.notified().await;
-        meanwhile.await;
-        gate.opened.notify_one();
-    });
-    let expected = if request == Request::Renew { "Renewed" } else { "Released" };
-    assert_eq!((&*response, gate.writes.load(SeqCst)), (expected, 2));
-}
-
 const SEEDS: u64 = 60;
 
 #[tokio::test]
@@ -261,7 +236,7 @@ async fn redis() {
     let gate = Arc::<Gate>::default();
     let address = gate.start(([127, 0, 0, 1], server.port()).into()).await;
     let delayed = RedisStore::connect(&format!("redis://{address}")).await.unwrap();
-    let direct = RedisStore::connect(&format!("{}&{OPTION}", server.url())).await.unwrap();
+    let direct = RedisStore::connect(&server.url()).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
     clients.check_combined_edits().await;
@@ -270,13 +245,6 @@ async fn redis() {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 2).await;
-    assert_gets_through(
-        &gate,
-        &RedisStore::connect(&format!("redis://{address}?{PLAIN}")).await.unwrap(),
-        &direct,
-        Request::Renew,
-    )
-    .await;
 }
 
 #[tokio::test]
@@ -289,7 +257,7 @@ async fn postgres() {
         gate.start(server.0.endpoint.address()).await
     );
     let delayed = PostgresStore::connect(&url).await.unwrap();
-    let direct = PostgresStore::connect(&format!("{}&{OPTION}", server.url())).await.unwrap();
+    let direct = PostgresStore::connect(&server.url()).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     clients.check_conditions().await;
     clients.check_combined_edits().await;
@@ -297,12 +265,9 @@ async fn postgres() {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 1).await;
-    let plain = PostgresStore::connect(&format!("{url}&{PLAIN}")).await.unwrap();
-    for request in [Request::Renew, Request::Release(None)] {
-        assert_gets_through(&gate, &plain, &direct, request).await;
-    }
 
     // A writer that cannot reserve a locked row still finds the key busy.
+    send(&direct, Request::Acquire, &lease("c", 0, Mode::Shared)).await;
     let mut transaction = server.pool().await.begin().await.unwrap();
     sqlx::query("select from lockattr_lock where lock_key = 'c' for update")
         .execute(&mut *transaction)

@@ -66,8 +66,8 @@ impl Store for Wrapper {
 }
 
 async fn wrapped(name: String) -> Wrapper {
-    // The options are the opposite of the main suite's.
-    Wrapper(server::storage_with(format!("{name} wrapped"), "&lockattr_fast_sharing=false").await)
+    // Unlike the main suite, this one has no notifications.
+    Wrapper(server::storage_with(format!("{name} wrapped"), "").await)
 }
 
 lockattr::conformance! {

@@ -44,7 +44,7 @@ async fn storage(name: String) -> RedisStore {
                 );
             }
         }
-        format!("redis+cluster://locks:any@{}?replicas=1&lockattr_fast_sharing=false", nodes[0])
+        format!("redis+cluster://locks:any@{}?replicas=1", nodes[0])
     };
     RedisStore::connect(&url).await.unwrap()
 }
