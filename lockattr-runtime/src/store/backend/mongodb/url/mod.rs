@@ -11,6 +11,7 @@ use crate::error::{LockError, Step, StoreError, setup_error};
 use crate::rt::keeper::Keeper;
 use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::password_file;
+use crate::store::support::tls::parse_flag;
 use crate::store::support::url::{
     extract_lockattr_parameters, is_alphanumeric_or, split, unknown_or_invalid_parameter_error,
 };
@@ -21,15 +22,14 @@ impl MongoDbOptions {
     pub(crate) fn parse_url(&mut self, url: &str) -> Result<ConnectionString, String> {
         let (for_driver, ours) = extract_lockattr_parameters(url)?;
         for (name, value) in ours {
-            match (name.as_str(), value.as_str()) {
-                ("lockattr_collection", name) if is_valid_collection_name(name) => {
+            match (name.as_str(), value.as_str(), parse_flag(&name, &value)) {
+                ("lockattr_collection", name, _) if is_valid_collection_name(name) => {
                     name.clone_into(&mut self.collection);
                 }
-                (password_file::PARAMETER, path) => {
+                (password_file::PARAMETER, path, _) => {
                     self.credentials_provider = Some(password_file::provider(path)?);
                 }
-                ("lockattr_notify", "true") => self.notify = true,
-                ("lockattr_notify", "false") => self.notify = false,
+                ("lockattr_notify", _, Ok(flag)) => self.notify = flag,
                 _ => {
                     return Err(unknown_or_invalid_parameter_error(
                         url,
