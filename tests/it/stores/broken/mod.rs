@@ -28,7 +28,7 @@ enum Fault {
     CannotForceExpired,
     /// Aligns all windows to the Unix epoch.
     IgnoresOffsets,
-    /// Predates window offsets, and reports that it lacks them. This is not a violation.
+    /// Reports that it lacks window offsets. This is not a violation.
     LacksOffsetSupport,
     /// A failed acquisition uses up its window.
     WastesWindows,

@@ -1,4 +1,4 @@
-//! A wrapper as it was written for release 0.1.2, with its conformance table. It forwards neither `join` nor `watch`.
+//! A wrapper that relies on default methods, with its conformance table. It forwards neither `join` nor `watch`.
 
 use std::time::Duration;
 

@@ -110,7 +110,7 @@ async fn the_documented_repair_frees_only_a_broken_key() {
     for key in ["a", "b"] {
         must_acquire(&store, &lease(key)).await;
     }
-    // As 0.1.14 left it when the last member's release failed.
+    // The damage that the manual describes.
     server.execute(&["HSET", KEYS[0], "expires", ""]);
     store.inspect(KEYS[0]).await.unwrap_err();
 
