@@ -7,7 +7,6 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use lockattr::__markers::{CARGO_FEATURE, MIGRATE, OTHER_DOMAIN};
 use lockattr::LockError;
 
 use crate::store_url::redact_urls;
@@ -71,17 +70,8 @@ impl From<LockError> for Failure {
         };
 
         let mut text = error.to_string();
-        // On a NATS leaf node, the bucket may exist in another domain.
-        if code == UNAVAILABLE && text.contains(MIGRATE) && !text.contains(OTHER_DOMAIN) {
+        if matches!(&error, LockError::Store { source, .. } if source.needs_migration()) {
             text.push_str("\nRun `lockattr migrate` to create it, with the same URL.");
-        }
-        if code == USAGE
-            && let Some((problem, rest)) = text.split_once(&format!(" {CARGO_FEATURE} `"))
-            && let Some((feature, _)) = rest.split_once(['-', '`'])
-        {
-            // The error names a Cargo feature of the library, which may have a TLS suffix. Suggest the CLI's feature
-            // instead: it has one per store, with TLS included.
-            text = format!("{problem} a store that this build lacks; install with `--features {feature}`");
         }
 
         Self { code, message: text }

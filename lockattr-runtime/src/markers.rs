@@ -21,12 +21,6 @@ pub const GRACE_TARGET: &str = "lockattr_runtime::grace";
 /// The name of the event for a grant after an expiry. Its field `before` is the holder whose lease has expired.
 pub const GRANT_AFTER_EXPIRY_EVENT: &str = "grant after expiry";
 
-/// In an error, it says that a migration would create what is missing.
-pub const MIGRATE: &str = "lockattr_migrate=true";
-/// In such an error, it says that the bucket may exist in another NATS domain.
-pub const OTHER_DOMAIN: &str = "`domain=`";
-/// In an error, it precedes a missing feature's name in backticks.
-pub const CARGO_FEATURE: &str = "the Cargo feature";
 /// It begins the error for a request that an overloaded store has not sent.
 pub const OVERLOADED: &str = "the store is overloaded";
 /// It begins the error of a failed name lookup.

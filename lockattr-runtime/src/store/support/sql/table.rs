@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::markers::MIGRATE;
-
 /// The table's name, unless the options set another.
 const DEFAULT_NAME: &str = "lockattr_lock";
 /// PostgreSQL's maximum identifier length. MySQL allows one character more.
@@ -61,11 +59,16 @@ impl TableName {
         self.is_migration_requested.store(true, Ordering::Relaxed);
     }
 
+    /// Whether this store has requested no migration, so that one would create a missing table.
+    pub(crate) fn is_unmigrated(&self) -> bool {
+        !self.is_migration_requested.load(Ordering::Relaxed)
+    }
+
     /// The advice that ends an error about a missing table. Only the first such error includes the `create table`
     /// statement.
     pub(crate) fn missing_table_advice(&self, store: &str, ddl: impl FnOnce(&Self) -> String) -> String {
-        let advice = if !self.is_migration_requested.load(Ordering::Relaxed) {
-            format!("create it with `{store}::migrate` or `{MIGRATE}` in the URL")
+        let advice = if self.is_unmigrated() {
+            format!("create it with `{store}::migrate` or `lockattr_migrate=true` in the URL")
         } else if self.unquoted.contains('.') {
             "restart to create it again".to_owned()
         } else {
