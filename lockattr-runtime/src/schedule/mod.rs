@@ -8,6 +8,7 @@ mod window;
 mod zone;
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -131,6 +132,14 @@ impl Schedule {
     #[must_use]
     pub fn max_wait(&self) -> Duration {
         self.window_at(Timestamp::now()).map_or(Duration::ZERO, |window| window.max_wait)
+    }
+
+    /// For the CLI: from the start of the window that `time` is in, until the calls in that window stop waiting.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn waiting_period_at(&self, time: SystemTime) -> Option<Range<SystemTime>> {
+        let window = self.window_at(time.try_into().ok()?)?;
+        Some(time - window.since_start..time + window.max_wait)
     }
 
     /// For the CLI's `job`: the scheduled time before that of a run that starts now, if its window began after `since`.
