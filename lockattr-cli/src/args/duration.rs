@@ -1,51 +1,27 @@
 //! The values of options that take a TIME.
 
-use std::ffi::OsStr;
-use std::panic;
 use std::time::Duration;
 
-use clap::{ArgMatches, Id};
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 use lockattr::Wait;
 
-/// Returns a warning for each duration option that uses the unit `M`. It means months, but most people who type it mean
-/// minutes.
-pub(super) fn month_unit_warnings(options: &ArgMatches) -> Vec<String> {
-    let has_months = |id: &&Id| {
-        let id = id.as_str();
-        let is_time = options.try_get_one::<Duration>(id).is_ok()
-            || options.try_get_one::<Wait>(id).is_ok()
-            || id == "once_per";
-        let mut values = options.get_raw(id).into_iter().flatten().filter_map(OsStr::to_str);
-        is_time && values.any(|text| text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M"))
-    };
-    let warning = |id: &Id| {
-        format!(
-            "in --{}, `M` means months; write `m` for minutes, or `months`",
-            id.as_str().replace('_', "-")
-        )
-    };
-    options.ids().filter(has_months).map(warning).collect()
-}
+const EXPECTED: &str = "expected a number of seconds, or a duration such as `500ms`, `90s`, `1h 30m` or `30d` (largest \
+    unit first, `m` for minutes, whole days, no months or years)";
 
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let parsed = match text.parse() {
         Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
-        Err(_) => parse_with_units(text),
+        // jiff would read `1,500ms` as 1.5 ms, and the time of day `02:30:00` as a length.
+        Err(_) if text.contains([',', ':']) => None,
+        Err(_) => parse_with_units(text).ok(),
     };
-    parsed.ok_or_else(|| {
-        "expected a number of seconds, or a duration such as `500ms`, `90s` or `1h 30m`".to_owned()
-    })
+    parsed.ok_or_else(|| EXPECTED.to_owned())
 }
 
-/// humantime panics if fractions add up to exactly the second that overflows a `Duration`. Arguments are parsed before
-/// any thread starts, so the silent hook hides no other panic.
-fn parse_with_units(text: &str) -> Option<Duration> {
-    let hook = panic::take_hook();
-    panic::set_hook(Box::new(|_| {}));
-    let parsed = panic::catch_unwind(|| humantime::parse_duration(text));
-    panic::set_hook(hook);
-
-    parsed.ok()?.ok()
+/// Fails for a negative duration, and for months and years, which have no fixed length.
+fn parse_with_units(text: &str) -> Result<Duration, jiff::Error> {
+    SpanParser::new().parse_span(text.trim())?.to_duration(SpanRelativeTo::days_are_24_hours())?.try_into()
 }
 
 pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
@@ -70,37 +46,32 @@ pub(super) fn parse_wait(text: &str) -> Result<Wait, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsString;
-
     use super::*;
-    use crate::args::Arguments;
 
     #[test]
-    fn a_capital_m_warns_in_every_duration_option() {
-        let warnings = |option: &str| {
-            let words = ["lockattr", "run", "--url=sqlite:k", "-k", "5M", "--label=5M", option, "--", "true"];
-            Arguments::parse_and_validate(&words.map(OsString::from)).unwrap().warnings
-        };
-        for option in ["wait", "expires", "lock-delay", "min-hold", "max-hold", "once-per", "kill-after"] {
-            assert_eq!(warnings(&format!("--{option}=5m")), [""; 0]);
-            for time in ["5M", "5 M", "1h5M30s", "0.5M"] {
-                let warnings = warnings(&format!("--{option}={time}"));
-                assert!(warnings[0].contains(option) && warnings[0].contains("`M`"), "{warnings:?}");
-            }
-        }
-        for (text, seconds) in [("5m", 300), ("5min", 300), ("1M", 2_630_016), ("2 months", 5_260_032)] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+    fn months_years_and_ambiguous_spellings_are_refused() {
+        for text in ["5M", "5 M", "1h5M30s", "0.5M", "2 months", "1mo", "1y", "1,500ms", "02:30:00", "P1M"] {
+            assert_eq!(parse_duration(text), Err(EXPECTED.to_owned()), "{text}");
         }
     }
 
     #[test]
     fn durations_parse_as_seconds_or_with_units() {
-        for (text, millis) in
-            [("90", 90_000), ("0.5", 500), ("500ms", 500), ("1m 30s", 90_000), ("1d", 86_400_000)]
-        {
+        for (text, millis) in [
+            ("90", 90_000),
+            ("0.5", 500),
+            ("500ms", 500),
+            ("1m 30s", 90_000),
+            ("5m", 300_000),
+            (" 5min ", 300_000),
+            ("1.5h", 5_400_000),
+            ("1d", 86_400_000),
+            ("2w", 1_209_600_000),
+        ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
-        for text in ["", "soon", "-1", "nan", "inf", "1e400", "10 bananas"] {
+        for text in ["", "soon", "-1", "nan", "inf", "1e400", "10 bananas", "-5s", "5s ago", "9999999999999d"]
+        {
             assert!(parse_duration(text).is_err(), "{text}");
         }
         assert_eq!(parse_wait("forever"), Ok(Wait::Forever));

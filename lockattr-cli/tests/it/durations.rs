@@ -20,16 +20,15 @@ fn no_duration_panics() {
     let user = user_at_night();
     for (template, options) in subcommands {
         for option in options {
-            let line = |fraction: &str| {
-                template
-                    .replace("KEY", option)
-                    .replace("OPTION", &format!("--{option} '{}s {fraction}'", u64::MAX))
+            let line = |time: &str| {
+                template.replace("KEY", option).replace("OPTION", &format!("--{option} '{time}'"))
             };
 
-            let text = call(&user, &line("1000ms"), 64);
+            let text = call(&user, &line(&format!("{}s 1000ms", u64::MAX)), 64);
             assert!(text.contains("expected a number") && !text.contains("panicked"), "{text}");
 
-            let (code, text) = code_and_output(&mut command(&user, &line("999999999ns")));
+            // The largest `f64` that fits in a `Duration`.
+            let (code, text) = code_and_output(&mut command(&user, &line("18446744073709549568")));
             assert!(matches!(code, 0 | 64) && !text.contains("panicked"), "{template}, {option}: {text}");
         }
     }

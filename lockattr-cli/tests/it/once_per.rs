@@ -72,13 +72,10 @@ fn reopen_reports_an_unsupported_store() {
 }
 
 #[test]
-fn a_capital_m_means_months_with_a_warning() {
+fn a_month_is_refused_with_what_to_write() {
     let user = User::new();
-    let job = || code_and_output(&user, "run --url sqlite:locks.db -n -k k --once-per 1M -- true");
-    let (code, text) = job();
-    assert!(code == 0 && text.matches("`M` means months").count() == 1, "{text}");
-    let (code, text) = job();
-    assert!(code == 1 && text.contains("1month window"), "{text}");
+    let (code, text) = code_and_output(&user, "run --url sqlite:locks.db -n -k k --once-per 1M -- true");
+    assert!(code == 64 && text.contains("`m` for minutes") && text.contains("`30d`"), "{text}");
 }
 
 /// Starts a job on a host whose clock is two days fast, and then on one whose clock is right.

@@ -102,7 +102,7 @@ fn pause_rejects_other_keys_and_times() {
         call(&user, &format!("pause report {time}"), code);
     }
     assert!(call(&user, "pause report --for 367d", 64).contains("can last at most 366 days"));
-    assert!(call(&user, "pause report --for 5M", 0).contains("in --for, `M` means months"));
+    assert!(call(&user, "pause report --for 5M", 64).contains("no months or years"));
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn a_schedule_needs_a_zone_where_the_systems_would_move_it() {
 }
 
 #[test]
-fn a_duration_warns_near_a_boundary_and_for_months() {
+fn a_duration_warns_near_a_boundary_and_a_month_needs_a_schedule() {
     let user = User::new();
     let job = |length: &str| {
         code_and_output(preload(
