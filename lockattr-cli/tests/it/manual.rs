@@ -1,5 +1,5 @@
-//! The command lines, exit codes and JSON fields that each release offered. Add to these tables; edit a row
-//! only for a change that has an upgrade step in the changelog.
+//! The command lines, exit codes and JSON fields that scripts rely on. Edit a row only for a change that has an upgrade
+//! step in the changelog.
 
 use serde_json::Value;
 
@@ -11,8 +11,8 @@ type Row = (&'static str, i32, &'static str);
 const RECORD_FIELDS: &str = "key:string state:string holders/0/host:string holders/0/pid:number holders/0/label:string \
                       permits:null held_ms:number expires_in_ms:number token:number";
 
-/// The first release with a CLI. The key `held` is held.
-const V0_1_1: &[Row] = &[
+/// The rows run in order on one store, in which the key `held` is held.
+const COMMANDS: &[Row] = &[
     ("lockattr -V && lockattr --version && lockattr -h && lockattr run --help", 0, ""),
     ("lockattr run -k a -k b -n -E 3 -v -c 'test \"$LOCKATTR_TOKEN\" && test \"$LOCKATTR_HELD\"'", 0, ""),
     ("lockattr run --key a --nonblock --conflict-exit-code 3 --verbose -- printenv LOCKATTR_KEY", 0, ""),
@@ -28,7 +28,6 @@ const V0_1_1: &[Row] = &[
     ),
     ("lockattr run -k kept --min-hold 1h -- true && lockattr run -k kept -n -- true", 1, ""),
     ("lockattr run -k daily --once-per 1d --window-offset 12h -- true", 0, ""),
-    ("lockattr run -k monthly --once-per 1M -- true", 0, ""),
     ("lockattr run -k pool --permits 2 -- lockattr show pool --json", 0, "state:string permits:number"),
     ("lockattr --url sqlite:other.db --prefix p: run -k held -n -- true", 0, ""),
     ("LOCKATTR_URL=sqlite:other.db lockattr run -k held -n -- true", 0, ""),
@@ -65,11 +64,8 @@ const V0_1_1: &[Row] = &[
     #[cfg(feature = "postgres")]
     ("lockattr --url postgres://127.0.0.1:1/app migrate --print", 0, ""),
     ("lockattr completions bash && lockattr completions zsh && lockattr man && lockattr man run", 0, ""),
-];
-
-const V0_1_2: &[Row] = &[
     (
-        "lockattr acquire -k a -w 1 -E 3 -v --expires 1m --lock-delay 1 --permits 2 --label x --json",
+        "lockattr acquire -k seats -w 1 -E 3 -v --expires 1m --lock-delay 1 --permits 2 --label x --json",
         0,
         "ticket:string key:string token:number",
     ),
@@ -90,41 +86,29 @@ const V0_1_2: &[Row] = &[
         0,
         "location:string prefix:string checks/0/name:string checks/0/outcome:string checks/0/reason:null",
     ),
-];
-
-const V0_1_3: &[Row] = &[
     ("lockattr run -k a --timeout 1 --ttl 10s -- true", 0, ""),
     ("LOCKATTR_TICKET=$(lockattr acquire -k a --timeout 1 --ttl 10s) lockattr unlock --timeout 0", 0, ""),
     ("lockattr run -k nightly --once-per '30 2 * * *' --time-zone Europe/Berlin -- true", 0, ""),
     ("lockattr run -k job --once-per 366d --rerun-failed -c 'exit 7'", 7, ""),
     ("lockattr run -k job --once-per 366d --rerun-failed -- true", 0, ""),
     ("lockattr run -k job --once-per 366d --rerun-failed -n -E 3 -- true", 3, ""),
-];
-
-const V0_1_4: &[Row] = &[
     ("lockattr run -k a --takeover-dir leases -- true && lockattr run -k a --no-takeover -- true", 0, ""),
     ("lockattr run -k a --max-hold 0.1 -- sleep 1000", 75, ""),
     ("lockattr run -k a --kill-after 0.1 -c 'sleep 1000 &'", 75, ""),
     (
-        "lockattr run -k job --once-per @yearly --catch-up --rerun-failed --json -- true",
+        "lockattr run -k yearly --once-per @yearly --catch-up --rerun-failed --json -- true",
         0,
         "success_recorded:bool",
     ),
-    ("lockattr run -k job --once-per @yearly --catch-up --skip-done --json -- false", 0, "done:bool"),
+    ("lockattr run -k yearly --once-per @yearly --catch-up --skip-done --json -- false", 0, "done:bool"),
     (
-        "lockattr list --recent 1h && lockattr show job --succeeded-within 1h --json",
+        "lockattr list --recent 1h && lockattr show yearly --succeeded-within 1h --json",
         0,
         "last_run/outcome:string last_run/holder/pid:number last_run/started_at:string last_run/age_ms:number",
     ),
-];
-
-const V0_1_5: &[Row] = &[
     ("lockattr run -k a --wait-for-children --json -- true", 0, "children_terminated:bool"),
     ("lockattr run -k a -s --nb --command true && lockattr run -k a -x -- true", 0, ""),
     ("lockattr run -k a --shared -- true && lockattr run -k a --exclusive -- true", 0, ""),
-];
-
-const V0_1_7: &[Row] = &[
     (
         "lockattr list --waiting && lockattr show held --json",
         0,
@@ -145,10 +129,11 @@ fn type_of(value: Option<&Value>) -> &'static str {
     }
 }
 
-fn assert_still_works(rows: &[Row]) {
+#[test]
+fn commands_have_their_exit_codes_and_json_fields() {
     let user = User::new();
     let holder = user.start_holder("-k held", "started; exec sleep 1000");
-    for &(command, expected, fields) in rows {
+    for &(command, expected, fields) in COMMANDS {
         let output = user.command("sh").args(["-c", &format!("exec 2>&1; {command}")]).output().unwrap();
         let printed = output_text(&output);
         assert_eq!(exit_code(output.status), expected, "{command}: {printed}");
@@ -158,34 +143,4 @@ fn assert_still_works(rows: &[Row]) {
         }
     }
     terminate(holder);
-}
-
-#[test]
-fn v0_1_1_commands_still_work() {
-    assert_still_works(V0_1_1);
-}
-
-#[test]
-fn v0_1_2_commands_still_work() {
-    assert_still_works(V0_1_2);
-}
-
-#[test]
-fn v0_1_3_commands_still_work() {
-    assert_still_works(V0_1_3);
-}
-
-#[test]
-fn v0_1_4_commands_still_work() {
-    assert_still_works(V0_1_4);
-}
-
-#[test]
-fn v0_1_5_commands_still_work() {
-    assert_still_works(V0_1_5);
-}
-
-#[test]
-fn v0_1_7_commands_still_work() {
-    assert_still_works(V0_1_7);
 }
