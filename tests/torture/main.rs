@@ -58,6 +58,11 @@ use options::Options;
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "testing")]
+    if std::env::var_os("LOCKATTR_TEST_PREPARE_AT_ONCE").is_some() {
+        lockattr::store::PostgresStore::prepare_at_once();
+    }
+
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.as_slice() {
         [role, config] if role == "client" => client::run(config).map(|()| true),

@@ -19,6 +19,7 @@ use crate::servers::zookeeper::ZooKeeper;
 #[tokio::test]
 #[ignore = "ci/full.sh runs it"]
 async fn postgres() {
+    crate::stores::postgres::server::prepare_at_once_if_requested();
     for (setting, expected) in [
         ("synchronous_commit=on", Ack::AfterSync),
         // The store overrides this for its own transactions.

@@ -7,11 +7,19 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 use crate::servers::{self, Program, postgres::Postgres};
 use crate::stores::settings;
 
+/// Applies `LOCKATTR_TEST_PREPARE_AT_ONCE`, with which the scripts repeat PostgreSQL's tests.
+pub(crate) fn prepare_at_once_if_requested() {
+    if std::env::var_os("LOCKATTR_TEST_PREPARE_AT_ONCE").is_some() {
+        PostgresStore::prepare_at_once();
+    }
+}
+
 /// A dedicated server for one test.
 pub(crate) struct Server(pub(crate) servers::Server);
 
 impl Server {
     pub(crate) fn start(settings: &[&str]) -> Self {
+        prepare_at_once_if_requested();
         Self(servers::Server::start(Postgres::with(settings)).unwrap())
     }
 
@@ -53,6 +61,7 @@ impl Server {
 
 /// The server that is shared by all tests that do not disturb it.
 pub(crate) fn shared_url() -> String {
+    prepare_at_once_if_requested();
     let program = || -> Box<dyn Program> {
         // The suite does not crash the server, so it need not wait for the disk.
         let profile = settings::selected(settings::POSTGRES).unwrap_or_default();

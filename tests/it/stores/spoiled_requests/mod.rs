@@ -109,6 +109,7 @@ async fn redis() {
 
 #[tokio::test]
 async fn postgres() {
+    crate::stores::postgres::server::prepare_at_once_if_requested();
     sweep(Postgres::with(&["max_connections=300"]).migrating(), true).await;
 }
 
