@@ -20,6 +20,21 @@ mod exit_hook;
 mod features;
 #[cfg(unix)]
 mod forked;
+#[cfg(all(
+    target_os = "linux",
+    feature = "dynamodb",
+    feature = "etcd",
+    feature = "kubernetes",
+    feature = "mongodb",
+    feature = "mysql",
+    feature = "nats",
+    feature = "postgres",
+    feature = "redis",
+    feature = "s3",
+    feature = "sqlite",
+    feature = "zookeeper"
+))]
+mod formats;
 #[cfg(all(unix, feature = "sqlite"))]
 mod graceful_shutdown;
 mod key_encoding;
