@@ -46,7 +46,9 @@ fn linked_crates(features: &[&str]) -> BTreeSet<String> {
         .output()
         .expect("cargo starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.trim().replace('_', "-")).collect()
+    // Cargo marks a crate that it has already listed with `(*)`.
+    let name = |line: &str| line.trim_end_matches("(*)").trim().replace('_', "-");
+    String::from_utf8_lossy(&output.stdout).lines().map(name).collect()
 }
 
 #[test]
