@@ -94,7 +94,7 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         "token: ''\ntokenFile: token\nclient-certificate: ''\nclient-key: ''\nusername: ''\npassword: ''\nas: ''",
     );
 
-    let forms: [(_, Vec<u8>); 16] = [
+    let forms: [(_, Vec<u8>); 15] = [
         ("relative exec", kubeconfig(CA, EXEC).into()),
         ("CA block", kubeconfig(&base64_yaml_block("certificate-authority-data", &ca), TOKEN).into()),
         (
@@ -102,9 +102,8 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
             kubeconfig(CA, &format!("{TOKEN}\n{}", client_certificate_fields(&cert, &key))).into(),
         ),
         ("token file with a newline", kubeconfig(CA, "tokenFile: token").into()),
-        ("duplicate key", kubeconfig(CA, "token: old\ntoken: app").into()),
         ("empty fields", empty.into()),
-        ("unused context", plain.replace("contexts: [", "contexts: [{ name: a, context: {} }, ").into()),
+        ("name like a number", plain.replace(": ann", ": nan").into()),
         ("unnamed user", plain.replace("name: ann", "name: ''").replace("user: ann", "user: ''").into()),
         ("unnamed context", plain.replace(": test", ": ''").into()),
         ("unverified", kubeconfig("insecure-skip-tls-verify: true", TOKEN).into()),
@@ -133,6 +132,22 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
 }
 
 #[tokio::test]
+async fn kubectl_rewrites_a_kubeconfig_with_a_repeated_or_missing_field() {
+    let directory = fixture_directory();
+    let repeated = kubeconfig(CA, "token: old\ntoken: app");
+    let missing = kubeconfig(CA, TOKEN).replace("contexts: [", "contexts: [{ name: a, context: {} }, ");
+
+    for config in [repeated, missing] {
+        let error = connect(&directory, config.as_bytes()).await.unwrap_err().to_string();
+        assert!(error.contains("repeated or missing field"), "{error}");
+
+        let arguments = format!("--kubeconfig {}/config config view --raw", directory.path().display());
+        let rewritten = kubectl(&server(), &arguments, "").unwrap();
+        connect(&directory, rewritten.as_bytes()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn an_unusable_entry_is_named_without_its_secret() {
     let (directory, (old, old_key), (cert, key)) = (fixture_directory(), identity(1), identity(3));
     let user = |fields: &str| kubeconfig(CA, fields).into_bytes();
@@ -141,7 +156,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
     let key_as_path = format!("{}\nclient-key: hunter2", base64_yaml_block("client-certificate-data", &cert));
     let truncated = [utf16("kind: Config", u16::to_le_bytes), vec![0]].concat();
 
-    let cases: [(Vec<u8>, &[&str]); 17] = [
+    let cases: [(Vec<u8>, &[&str]); 19] = [
         (user(&client_certificate_fields(&old, &old_key)), &["`ann`", "client certificate", "version 3"]),
         (user(&format!("exec: {{ command: printf, args: ['%s', '{output}'] }}")), &["`ann`", "version 3"]),
         (user(&client_certificate_fields(&cert, &old_key)), &["`ann`", "client key", "match"]),
@@ -168,6 +183,8 @@ async fn an_unusable_entry_is_named_without_its_secret() {
             &["`east`", "`server`", "https://"],
         ),
         (truncated, &["UTF-16"]),
+        (b"# caf\xe9\nkind: Config".into(), &["UTF-8"]),
+        (user("token: hunter2\ntoken: app"), &["repeated", "line"]),
     ];
 
     let mut failures = Vec::new();

@@ -34,7 +34,7 @@ async fn deep_nesting_does_not_overflow_the_stack() {
     for n in 1..90 {
         writeln!(aliases, "a{n}: &a{n} {}*a{}{}", "[".repeat(20), n - 1, "]".repeat(20)).unwrap();
     }
-    assert_refused(&connect("", |config| config + &aliases).await, &["line"]);
+    assert_refused(&connect("", |config| config + &aliases).await, &["32 levels", "line"]);
 
     let plugin = format!("exec: {{ command: echo, args: ['{}1'] }}", "- ".repeat(1900));
     assert!(retryable_error(connect(&plugin, |config| config).await).contains("ExecCredential"));

@@ -4,9 +4,9 @@ use serde_saphyr::budget::BudgetBreach;
 use serde_saphyr::{DuplicateKeyPolicy, Error, Options};
 
 /// Real files have about ten levels. The parser recurses, and its own limit of 2,000 overflows the stack.
-pub(super) const MAX_DEPTH: usize = 32;
+const MAX_DEPTH: usize = 32;
 
-/// Limits the depth, and allows duplicate keys, as kubectl does.
+/// Limits the depth, and allows duplicate keys, as kubectl does. The driver's types still reject a repeated field.
 pub(super) fn options() -> Options {
     serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
@@ -14,6 +14,18 @@ pub(super) fn options() -> Options {
     }
 }
 
-pub(super) fn is_too_deep(error: &Error) -> bool {
-    matches!(error.without_snippet(), Error::Budget { breach: BudgetBreach::Depth { .. }, .. })
+/// Says what is wrong with a kubeconfig, and where. The parser's own messages quote the file, which contains secrets.
+pub(super) fn describe_error(error: &Error) -> String {
+    let line = error.location().map(|at| format!(" at line {}", at.line())).unwrap_or_default();
+    let is_too_deep = match error.without_snippet() {
+        Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => true,
+        // Inside an alias, the parser reports the cause only as text.
+        Error::AliasError { msg, .. } => msg.starts_with("budget breached: Depth"),
+        _ => false,
+    };
+    if is_too_deep {
+        format!("exceeds the limit of {MAX_DEPTH} levels of nesting{line}")
+    } else {
+        format!("is malformed{line}; check for a repeated or missing field, or run `kubectl config view`")
+    }
 }
