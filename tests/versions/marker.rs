@@ -1,4 +1,4 @@
-//! Releases up to 0.1.16 know nothing of the grace period's marker. They must neither list nor remove it.
+//! The previous release must neither list nor remove the grace period's marker.
 
 use std::path::Path;
 use std::time::Duration;

@@ -18,7 +18,7 @@ pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<()
     let cluster = (store == "redis").then(|| Cluster::start(1, false)).transpose()?;
     let url = match (&cluster, store) {
         (Some(cluster), _) => {
-            // Older releases reject the parameter that turns the grace period off, and a flush starts none.
+            // The previous release rejects the parameter that turns the grace period off, and a flush starts none.
             Redis::send(cluster.nodes[0].endpoint.address(), &["FLUSHALL"])?;
             with_grace(&cluster.url())
         }

@@ -1,4 +1,4 @@
-//! Releases up to 0.1.12 know nothing of pauses. Every release must run nothing during one, and continue afterwards.
+//! The previous release must run nothing during a pause, and continue afterwards.
 
 use std::path::Path;
 use std::time::Duration;

@@ -53,7 +53,7 @@ pub(crate) fn run_worker(worker: &Path, arguments: [&str; 3]) -> Result<String, 
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// Each version reads, acquires and collects the other's one-off rows, which recent ones mark to be forgotten early. The
+/// Each version reads, acquires and collects the other's one-off rows, which are marked to be forgotten early. The
 /// store must be empty.
 pub(crate) fn check_one_off_rows(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     let run = |worker: &Path, key: &str, scenario: &str| run_worker(worker, [url, key, scenario]);

@@ -1,4 +1,4 @@
-//! What versions since 0.1.2 pass to each other besides locks: tickets, waitlist entries, and the outcome of a run.
+//! What the versions pass to each other besides locks: tickets, waitlist entries, and the outcome of a run.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
@@ -94,7 +94,7 @@ pub(crate) async fn check_arrival_order(
     Ok(())
 }
 
-/// Neither version starves the other, although 0.1.3 on PostgreSQL grants a key at its release and this one does not.
+/// Neither version starves the other.
 pub(crate) fn check_fairness(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     for olds in [1, PROCESSES / 2, PROCESSES - 1] {
         let workers = [vec![old; olds], vec![new; PROCESSES - olds]].concat();
