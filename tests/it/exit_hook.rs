@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use lockattr::lease::RecordState;
-use lockattr::store::custom::{Lease, Released, Store};
+use lockattr::store::custom::{Feature, Lease, Released, Store};
 use lockattr::store::{Fault, FaultStore, MemoryStore, SqliteStore, StoreError, Verb};
 use lockattr::{Locker, SimMachine};
 
@@ -197,7 +197,11 @@ async fn a_simulated_locker_does_not_delay_the_exit() {
 struct ExitingStore(SqliteStore);
 
 impl Store for ExitingStore {
-    lockattr::__forward_store!(0: name supports acquire renew inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info acquire renew inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.0.supports(feature)
+    }
 
     async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
         tokio::task::yield_now().await;

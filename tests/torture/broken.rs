@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
+use lockattr::store::custom::{ListRequest, StoreInfo};
 use lockattr::store::{Feature, Store, StoreError};
 
 type Join = (Arc<str>, FencingToken);
@@ -122,16 +123,17 @@ impl<S: Store> BrokenStore<S> {
 }
 
 impl<S: Store> Store for BrokenStore<S> {
-    lockattr::__forward_store!(inner: default_prefix ttl_range offsets_windows supports_rerun_failed
-        keeps_late_success finishes_cancelled_requests inspect force_release collect watch audit);
+    lockattr::__forward_store!(inner: inspect collect watch audit administer);
 
-    fn name(&self) -> &'static str {
-        "broken"
+    fn info(&self) -> StoreInfo {
+        let mut info = self.inner.info();
+        info.name = "broken";
+        info
     }
 
     // Several keys are acquired one by one, with the trait's default method, so that a fault can hit each.
     fn supports(&self, feature: Feature) -> bool {
-        feature != Feature::AtomicMany && self.inner.supports(feature)
+        !matches!(feature, Feature::AtomicMany | Feature::Waitlist) && self.inner.supports(feature)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -190,8 +192,8 @@ impl<S: Store> Store for BrokenStore<S> {
         self.inner.release(&lease, keep.filter(|_| self.fault != Fault::IgnoresMinHold)).await
     }
 
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let records = self.inner.list(prefix, after, limit).await?;
+    async fn list(&self, request: ListRequest<'_>) -> Result<Vec<Record>, StoreError> {
+        let records = self.inner.list(request).await?;
         Ok(records.into_iter().filter(|record| record.state != RecordState::Free).collect())
     }
 }

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::operation_log::OperationLog;
-use crate::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Paused, Record, Released, Renewed, Reopened, Waiting,
-};
+use crate::lease::{Acquired, AcquiredMany, Lease, Record, Released, Renewed, Waiting};
 use crate::store::contract::erased::{ErasedStore, erase};
-use crate::store::{Store, StoreError, TakeoverInfo};
+use crate::store::contract::{AdminAction, Administered, ListRequest, StoreInfo};
+use crate::store::{Store, StoreError};
 
 /// A type-erased store.
 #[derive(Clone)]
@@ -18,7 +17,7 @@ pub struct AnyStore(Arc<dyn ErasedStore>, OperationLog);
 
 impl AnyStore {
     pub(super) fn new(store: impl Store, steps: OperationLog) -> Self {
-        steps.set_store_name(store.name());
+        steps.set_store_name(store.info().name);
         Self(erase(store), steps)
     }
 }
@@ -43,9 +42,7 @@ impl fmt::Debug for AnyStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a method that is missing here would test the default")]
 impl Store for AnyStore {
-    crate::__forward_store!(0: name location default_prefix ttl_range supports offsets_windows
-            supports_rerun_failed keeps_late_success retention has_waitlist waitlist watch audit waiters
-            force_release_holder);
+    crate::__forward_store!(0: supports waitlist watch audit waiters close_idle_connections estimate_usage);
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         let response = self.0.acquire(lease).await;
@@ -59,11 +56,11 @@ impl Store for AnyStore {
         response
     }
 
-    crate::__forward_store!(0: finishes_cancelled_requests close_idle_connections estimate_usage);
-
     /// The suite's server may be new, and its cases must not wait for a grace period.
-    fn takeover_info(&self) -> TakeoverInfo {
-        TakeoverInfo { monitor: None, ..self.0.takeover_info() }
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.takeover.monitor = None;
+        info
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
@@ -100,39 +97,15 @@ impl Store for AnyStore {
         response
     }
 
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        let response = self.0.list(prefix, after, limit).await;
-        self.1.record("list", &[], &(prefix, after, limit), &response);
+    async fn list(&self, request: ListRequest<'_>) -> Result<Vec<Record>, StoreError> {
+        let response = self.0.list(request).await;
+        self.1.record("list", &[], &request, &response);
         response
     }
 
-    async fn list_with_recent_runs(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        within: Duration,
-    ) -> Result<Option<Vec<Record>>, StoreError> {
-        let response = self.0.list_with_recent_runs(prefix, after, limit, within).await;
-        self.1.record("list with recent runs", &[], &(prefix, after, limit, within), &response);
-        response
-    }
-
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let response = self.0.force_release(key, token).await;
-        self.1.record("force the release of", &[], &(key, token), &response);
-        response
-    }
-
-    async fn pause(&self, key: &str, time: Duration) -> Result<Option<Paused>, StoreError> {
-        let response = self.0.pause(key, time).await;
-        self.1.record("pause", &[], &(key, time), &response);
-        response
-    }
-
-    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        let response = self.0.reopen(key, token).await;
-        self.1.record("reopen the window of", &[], &(key, token), &response);
+    async fn administer(&self, key: &str, action: AdminAction) -> Result<Option<Administered>, StoreError> {
+        let response = self.0.administer(key, action).await;
+        self.1.record("administer", &[], &(key, action), &response);
         response
     }
 

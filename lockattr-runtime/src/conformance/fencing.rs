@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, eventually, must_acquire, rival, take_over};
 use crate::lease::{FencingToken, Lease, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 pub(super) async fn tokens_grow_over_release_expiry_and_force<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;

@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, must_acquire};
 use crate::lease::RecordState;
-use crate::store::Store;
+use crate::store::{ListRequest, Store};
 
 /// Groups of keys that would be equal under some collation, pattern language or careless quoting.
 const NAMES: [&str; 30] = [
@@ -21,7 +21,7 @@ pub(super) async fn keys_are_their_exact_bytes<S: Store>(bench: &Bench<S>) {
         let record = bench.store.inspect(&key).await.unwrap().expect("a granted key should have a record");
         assert_eq!((record.key, record.token), (key, token));
     }
-    let listed = bench.store.list(&bench.prefix, None, 1000).await.unwrap();
+    let listed = bench.store.list(ListRequest::new(&bench.prefix, None, 1000)).await.unwrap();
     assert_eq!(listed.len(), NAMES.len());
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn list_takes_a_prefix_literally<S: Store>(bench: &Bench<S>) {
             .filter(|key| key.starts_with(&*prefix))
             .collect();
         wanted.sort();
-        let listed = bench.store.list(&prefix, None, 1000).await.unwrap();
+        let listed = bench.store.list(ListRequest::new(&prefix, None, 1000)).await.unwrap();
         let listed: Vec<_> = listed.into_iter().map(|record| record.key).collect();
         assert_eq!(listed, wanted, "wrong keys for prefix {prefix:?}");
     }
@@ -71,7 +71,7 @@ pub(super) async fn list_pages_in_the_order_of_bytes<S: Store>(bench: &Bench<S>)
     for limit in [1, 7, 25, 26, 1000] {
         let (mut seen, mut after) = (Vec::new(), None);
         loop {
-            let page = store.list(&bench.prefix, after.as_deref(), limit).await.unwrap();
+            let page = store.list(ListRequest::new(&bench.prefix, after.as_deref(), limit)).await.unwrap();
             assert!(page.len() <= limit);
             assert!(page.iter().all(|record| matches!(record.state, RecordState::Held { .. })));
             seen.extend(page.iter().map(|record| record.key.clone()));

@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
 use crate::lease::{AcquiredMany, FencingToken, Lease, Owner};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 /// One owner's leases of several keys.
 fn leases_for<S: Store>(bench: &Bench<S>, names: &[&str]) -> Vec<Lease> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free};
 use crate::lease::{Acquired, Forced, Lease, Mode, RecordState, Released, Renewed};
-use crate::store::Store;
+use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 use crate::time::Moment;
 
 pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(bench: &Bench<S>) {
@@ -37,7 +37,7 @@ pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
     let record = store.inspect(&lease.key).await.unwrap().expect("a reserved key should have a record");
     assert_eq!(record.token, token);
     assert!(matches!(record.state, RecordState::Kept { remaining } if remaining <= lease.ttl), "{record:?}");
-    let listed = store.list(&bench.prefix, None, 10).await.unwrap();
+    let listed = store.list(ListRequest::new(&bench.prefix, None, 10)).await.unwrap();
     assert!(matches!(listed[..], [ref record] if matches!(record.state, RecordState::Kept { .. })));
 }
 
@@ -110,7 +110,7 @@ async fn check_late_success<S: Store>(bench: &Bench<S>, mode: Mode) {
     wait_until_expired(store, &lease).await;
     let success = Lease { is_success: true, ..lease };
     assert_eq!(store.release(&success, Some(next.ttl)).await.unwrap(), Released::Released);
-    if store.keeps_late_success() {
+    if store.supports(Feature::LateSuccess) {
         assert_kept(&bench.new_handle().await, &next).await;
     }
 }
@@ -127,7 +127,7 @@ pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(bench: &Bench<S>
     }
     let successes = leases.map(|lease| Lease { is_success: true, ..lease });
     assert_eq!(store.release_many(&successes, Some(keep)).await.unwrap(), [Released::Released; 2]);
-    if store.keeps_late_success() {
+    if store.supports(Feature::LateSuccess) {
         assert_kept(store, &bench.lease("a")).await;
         assert_kept(store, &bench.lease("b")).await;
     }

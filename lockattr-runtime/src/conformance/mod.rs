@@ -55,8 +55,7 @@
 //! * `fresh_clients`: leases expire even if no client observes them, which is true of all stores except
 //!   [`Cells`](crate::store::Cells) with neither ages nor markers.
 //! * `waitlist`: the store is a wrapper that forwards [`Store::waitlist`](crate::store::Store::waitlist).
-//! * `recent_runs`: the store implements
-//!   [`Store::list_with_recent_runs`](crate::store::Store::list_with_recent_runs), as every `Cells` store does.
+//! * `recent_runs`: the store has [`Feature::RecentRuns`](crate::store::Feature::RecentRuns), as every `Cells` store does.
 //!
 //! `fresh_clients`, `waitlist` and `recent_runs` are optional and come last, in that order. Each requires those
 //! before it. The tests of an omitted row are ignored.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, eventually, is_held, must_acquire, rival, state, wait_until_free};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Owner, RecordState, Released, Renewed};
-use crate::store::Store;
+use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 
 pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
@@ -32,27 +32,35 @@ pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
     must_acquire(store, &expired).await;
     store.release(&freed, None).await.unwrap();
     wait_until_free(store, &expired.key).await;
-    let listed = store.list(&bench.prefix, None, 10).await.unwrap();
+    let listed = store.list(ListRequest::new(&bench.prefix, None, 10)).await.unwrap();
     assert_eq!(listed.len(), 1, "{listed:?}");
     assert_eq!((&listed[0].key, listed[0].token), (&held.key, token));
     assert!(matches!(&listed[0].state, RecordState::Held { holder, .. } if *holder == held.holder));
-    assert_eq!(store.list(&bench.prefix, Some(&held.key), 10).await.unwrap(), []);
-    assert_eq!(store.list(&bench.key("nothing"), None, 10).await.unwrap(), []);
-    assert_eq!(store.list(&bench.prefix, None, 0).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.prefix, Some(&held.key), 10)).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.key("nothing"), None, 10)).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.prefix, None, 0)).await.unwrap(), []);
     // The empty prefix is everything in the storage.
-    assert!(store.list("", None, 100_000).await.unwrap().iter().any(|record| record.key == held.key));
+    assert!(
+        store
+            .list(ListRequest::new("", None, 100_000))
+            .await
+            .unwrap()
+            .iter()
+            .any(|record| record.key == held.key)
+    );
 }
 
 pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
+    assert!(store.supports(Feature::RecentRuns), "the `recent_runs` row requires `Feature::RecentRuns`");
     let list = async |after: Option<&str>, limit: usize, within: Duration| {
-        let page = store.list_with_recent_runs(&bench.prefix, after, limit, within).await.unwrap();
-        let page = page.expect("the `recent_runs` row requires `list_with_recent_runs`");
+        let page =
+            store.list(ListRequest::new(&bench.prefix, after, limit).with_recent_runs(within)).await.unwrap();
         page.into_iter().map(|record| record.key).collect::<Vec<_>>()
     };
     let hour = Duration::from_secs(3600);
     let [freed, mut failed, held] = ["a", "b", "c"].map(|name| bench.lease(name));
-    if store.supports_rerun_failed() {
+    if store.supports(Feature::RerunFailed) {
         // A failed run gives its window back, which must not make it look old.
         (failed.owner, failed.once_per) = (Owner::random().into_provisional(), Some(24 * hour));
     }
@@ -135,8 +143,8 @@ pub(super) async fn audit_and_bounds_answer<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let audit = store.audit().await.unwrap();
     assert!(audit.findings.iter().all(|finding| !finding.text.is_empty() && finding.level >= audit.level));
-    let range = store.ttl_range();
+    let range = store.info().ttl_range;
     assert!(range.min < range.max && range.min <= Duration::from_secs(10), "{range:?}");
-    let name = store.name();
+    let name = store.info().name;
     assert!(!name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()));
 }

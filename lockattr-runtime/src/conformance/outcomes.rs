@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::bench::{Bench, assert_busy, must_acquire, rival, take_over, wait_until_free};
 use super::windows::long_window;
 use crate::lease::{Lease, Released, RunOutcome};
-use crate::store::Store;
+use crate::store::{Feature, Store, StoreExt as _};
 
 fn scheduled(lease: Lease) -> Lease {
     Lease { owner: lease.owner.into_reporting(), once_per: Some(long_window()), ..lease }
@@ -14,7 +14,7 @@ fn scheduled(lease: Lease) -> Lease {
 async fn assert_outcome(store: &impl Store, key: &str, expected: RunOutcome) {
     let run = store.inspect(key).await.unwrap().and_then(|record| record.last_run);
     // A wrapper has to pass `is_success` on only if it keeps a late success.
-    if let Some(run) = run.filter(|run| run.records_outcome && store.keeps_late_success()) {
+    if let Some(run) = run.filter(|run| run.records_outcome && store.supports(Feature::LateSuccess)) {
         assert_eq!(run.outcome, expected, "{key}");
     }
 }

@@ -8,7 +8,7 @@ use super::windows::long_window;
 use crate::lease::{
     Forced, Lease, Mode, Owner, Paused, RecordState, Released, Remark, Renewed, Reopened, RunOutcome,
 };
-use crate::store::{Feature, Store};
+use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 use crate::{LockError, Locker};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -30,8 +30,11 @@ async fn locker_if_supported<S: Store>(bench: &Bench<S>) -> Option<Locker> {
 
 /// The same request by another owner, with `rerun_failed` if the store has it.
 fn standby(store: &impl Store, like: &Lease) -> Lease {
-    let owner =
-        if store.supports_rerun_failed() { Owner::random().into_provisional() } else { Owner::random() };
+    let owner = if store.supports(Feature::RerunFailed) {
+        Owner::random().into_provisional()
+    } else {
+        Owner::random()
+    };
     Lease { owner, ..like.clone() }
 }
 
@@ -54,7 +57,7 @@ async fn assert_paused(store: &impl Store, lease: &Lease) {
 /// Asserts the last run's outcome, if the store reports runs and their results.
 async fn assert_outcome(store: &impl Store, key: &str, expected: RunOutcome) {
     let record = store.inspect(key).await.unwrap().expect("the record must be kept");
-    if let Some(run) = record.last_run.filter(|_| store.supports_rerun_failed()) {
+    if let Some(run) = record.last_run.filter(|_| store.supports(Feature::RerunFailed)) {
         assert_eq!(run.outcome, expected, "{key}");
     }
 }
@@ -139,7 +142,12 @@ pub(super) async fn no_other_request_ends_a_pause_or_erases_its_run<S: Store>(be
     assert!(matches!(reopened, Reopened::Paused | Reopened::Unsupported), "{reopened:?}");
     send_late_requests(store, &run).await;
 
-    let listed = store.list(&run.key, None, 10).await.unwrap().pop().expect("a paused key must be listed");
+    let listed = store
+        .list(ListRequest::new(&run.key, None, 10))
+        .await
+        .unwrap()
+        .pop()
+        .expect("a paused key must be listed");
     let is_whole = matches!(listed.state, RecordState::Kept { remaining } if remaining.abs_diff(YEAR) < HOUR);
     assert!(listed.is_paused && is_whole, "{listed:?}");
 
@@ -191,7 +199,7 @@ pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(benc
 
     assert_outcome(store, &once.key, RunOutcome::ForceReleased).await;
     assert_busy(store, &standby(store, &once)).await;
-    if store.supports_rerun_failed() {
+    if store.supports(Feature::RerunFailed) {
         let late = store.release(&Lease { is_success: true, ..rerun.clone() }, None).await.unwrap();
         assert_eq!(late, Released::NotHeld, "a late success must not look recorded");
         assert_outcome(store, &rerun.key, RunOutcome::Failed).await;

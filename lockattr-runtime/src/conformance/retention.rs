@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival, state};
 use crate::lease::{Lease, RecordState, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const KEYS: usize = 2_000;

@@ -11,7 +11,7 @@ use super::bench::{
     Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, release_with_retries, rival,
 };
 use crate::lease::{Released, Renewed};
-use crate::store::Store;
+use crate::store::{ListRequest, Store};
 
 /// The waker of a minimal executor that parks its thread.
 struct Unpark(Thread);
@@ -58,7 +58,10 @@ pub(super) async fn verbs_run_under_any_executor<S: Store>(bench: &Bench<S>) {
             block_on_without_tokio(must_acquire(&store, &lease));
             assert!(matches!(block_on_without_tokio(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
             assert!(block_on_without_tokio(store.inspect(&lease.key)).unwrap().is_some());
-            assert_eq!(block_on_without_tokio(store.list(&bench.prefix, None, 10)).unwrap().len(), 1);
+            assert_eq!(
+                block_on_without_tokio(store.list(ListRequest::new(&bench.prefix, None, 10))).unwrap().len(),
+                1
+            );
             block_on_without_tokio(store.audit()).unwrap();
             assert_eq!(block_on_without_tokio(store.release(&lease, None)).unwrap(), Released::Released);
         });

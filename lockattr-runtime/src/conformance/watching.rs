@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::bench::{Bench, POLL_INTERVAL, WAIT_TIMEOUT, eventually, is_held, must_acquire, rival};
 use super::child::{self, ChildProcess};
 use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Waiting};
-use crate::store::{FaultStore, Faults, Feature, Store, Verb, Wake};
+use crate::store::{FaultStore, Faults, Feature, Store, StoreExt as _, Verb, Wake};
 use crate::time::Moment;
 use crate::{Guard, Locker, SimMachine, Wait};
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over, wait_until_free};
 use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Released, Reopened};
-use crate::store::Store;
+use crate::store::{Feature, Store, StoreExt as _};
 use crate::{LockError, Locker};
 
 /// A window length such that the current window began a while ago and does not end during a case.
@@ -38,7 +38,7 @@ pub(super) async fn a_crash_uses_up_its_window<S: Store>(bench: &Bench<S>) {
 
 pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    if !store.supports_rerun_failed() {
+    if !store.supports(Feature::RerunFailed) {
         let request =
             Locker::new(bench.new_handle().await).lock("nightly").once_per(long_window()).rerun_failed(true);
         let error = request.acquire().await.unwrap_err();
@@ -65,7 +65,7 @@ pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Stor
 
 pub(super) async fn a_late_success_uses_up_its_window<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
-    let is_provisional = store.supports_rerun_failed() && store.keeps_late_success();
+    let is_provisional = store.supports(Feature::RerunFailed) && store.supports(Feature::LateSuccess);
     let run = || Lease {
         owner: if is_provisional { Owner::random().into_provisional() } else { Owner::random() },
         once_per: Some(long_window()),
@@ -93,7 +93,7 @@ pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>
 pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &Bench<S>) {
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let store = &*bench.store;
-    if !store.offsets_windows() {
+    if !store.supports(Feature::WindowOffset) {
         let request =
             Locker::new(bench.new_handle().await).lock("nightly").once_per(DAY).window_offset(DAY / 2);
         let error = request.acquire().await.unwrap_err();
@@ -158,7 +158,7 @@ async fn assert_share_is_no_run<S: Store>(bench: &Bench<S>, mode: Mode) {
     for (name, has_run) in [("ran", true), ("never", false)] {
         use_once(Lease { mode, ..bench.lease(name) }).await;
         assert_eq!(is_done(job(name)).await, Some(has_run), "only the job's own run may count as done");
-        if store.supports_rerun_failed() {
+        if store.supports(Feature::RerunFailed) {
             let standby = Lease { owner: Owner::random().into_provisional(), ..job(name) };
             assert_eq!(is_done(standby).await, Some(false), "a share must not count as a success");
         }

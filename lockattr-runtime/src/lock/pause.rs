@@ -6,6 +6,7 @@ use super::admin::check_key;
 use super::locker::Locker;
 use crate::error::{LockError, Locked, PAUSE_FEATURE_NAME, Step};
 use crate::lease::Paused;
+use crate::store::{AdminAction, Administered};
 
 const MAX_PAUSE: Duration = Duration::from_secs(366 * 24 * 3600);
 
@@ -63,7 +64,8 @@ impl Locker {
     async fn set_pause(&self, key: &str, time: Duration) -> Result<Paused, LockError> {
         check_key(key)?;
         for stored in self.candidate_store_keys(key) {
-            match self.send_admin_request(key, Step::Pause, || self.inner.store.pause(&stored, time)).await? {
+            let request = || self.inner.store.administer(&stored, AdminAction::Pause(time));
+            match self.send_admin_request(key, Step::Pause, request).await?.and_then(Administered::paused) {
                 Some(Paused::NoWindow) => {}
                 paused => return paused.ok_or_else(|| self.unsupported(key, PAUSE_FEATURE_NAME)),
             }

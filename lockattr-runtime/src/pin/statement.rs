@@ -47,11 +47,11 @@ impl Held {
 
 /// Prepares `held` for a pin statement, which includes recording that it may be pinned. Returns the keys and tokens
 /// that the statement must find.
-pub(super) fn prepare_pin<'a>(
-    store: &impl PinStore,
+pub(super) fn prepare_pin<'a, S: PinStore>(
+    store: &S,
     held: &'a Held,
 ) -> Result<Vec<(&'a str, FencingToken)>, LockError> {
-    super::disable_handoff_and_check_pinnable(store.name(), held)?;
+    super::disable_handoff_and_check_pinnable(S::NAME, held)?;
     // The application runs the statement, so only the database knows whether it has pinned the lock.
     held.holds().for_each(|hold| hold.record_pin_or_possible_pin(super::is_pinned_callback(store), false));
     Ok(held

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lockattr::lease::{Acquired, Lease};
+use lockattr::store::custom::StoreInfo;
 use lockattr::store::{Feature, MemoryStore, Store, StoreError, Verb};
 use lockattr::{Leader, LockError, Locker, OnLost, SimMachine};
 use tokio::sync::mpsc::unbounded_channel;
@@ -132,10 +133,12 @@ async fn an_established_campaign_survives_brief_permission_errors() {
 pub(super) struct DenyingStore(pub(super) MemoryStore, pub(super) Arc<AtomicBool>);
 
 impl Store for DenyingStore {
-    lockattr::__forward_store!(0: ttl_range renew release inspect list force_release collect audit);
+    lockattr::__forward_store!(0: renew release inspect list collect audit administer);
 
-    fn name(&self) -> &'static str {
-        "guarded"
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.name = "guarded";
+        info
     }
 
     fn supports(&self, _: Feature) -> bool {

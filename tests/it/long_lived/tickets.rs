@@ -2,7 +2,8 @@
 
 use std::task::ready;
 
-use lockattr::store::{Fault, MemoryStore, Store, TtlRange, Verb, Watch};
+use lockattr::store::custom::StoreInfo;
+use lockattr::store::{Fault, Feature, MemoryStore, Store, TtlRange, Verb, Watch};
 use lockattr::{LockBuilder, LockError, Locker, SimMachine, Ticket, Wait};
 use tokio::time::{sleep, timeout};
 
@@ -213,14 +214,17 @@ fn version_1_tickets_still_parse() {
 struct LateNotifyingStore(MemoryStore);
 
 impl Store for LateNotifyingStore {
-    lockattr::__forward_store!(0: supports acquire join renew release inspect list force_release collect audit);
+    lockattr::__forward_store!(0: acquire join renew release inspect list collect audit administer);
 
-    fn name(&self) -> &'static str {
-        "sluggish"
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.name = "sluggish";
+        info.ttl_range = TtlRange::new(SECOND, SECOND * 60);
+        info
     }
 
-    fn ttl_range(&self) -> TtlRange {
-        TtlRange::new(SECOND, SECOND * 60)
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.0.supports(feature)
     }
 
     fn watch(&self) -> Option<Watch> {

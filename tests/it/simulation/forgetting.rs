@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
+use lockattr::store::custom::StoreInfo;
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Held, LockError, Locker, Moment, SimMachine};
-use lockattr_runtime::store::{Occasion, ServerMonitor, TakeoverInfo};
+use lockattr_runtime::store::{Occasion, ServerMonitor};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -69,17 +70,18 @@ impl Link {
 }
 
 impl Store for Link {
-    lockattr::forward_store!(store: name inspect list force_release collect audit);
+    lockattr::forward_store!(store: inspect list collect audit administer);
 
-    fn supports(&self, feature: Feature) -> bool {
-        !matches!(feature, Feature::Watch | Feature::Queue | Feature::OnDemandWaitlist)
-            && self.store.supports(feature)
+    fn info(&self) -> StoreInfo {
+        let mut info = self.store.info();
+        info.takeover.monitor = self.has_grace.then(|| Arc::new(self.clone()) as _);
+        info
     }
 
-    fn takeover_info(&self) -> TakeoverInfo {
-        let mut info = TakeoverInfo::default();
-        info.monitor = self.has_grace.then(|| Arc::new(self.clone()) as _);
-        info
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled
+            && !matches!(feature, Feature::Watch | Feature::Queue | Feature::OnDemandWaitlist)
+            && self.store.supports(feature)
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

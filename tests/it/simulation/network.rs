@@ -6,12 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, Released, Renewed, Waiting,
-};
-use lockattr::store::{
-    Audit, Feature, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Wake, Watch,
-};
+use lockattr::lease::{Acquired, AcquiredMany, Lease, Record, Released, Renewed, Waiting};
+use lockattr::store::custom::{AdminAction, Administered, ListRequest, StoreInfo};
+use lockattr::store::{Audit, Feature, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -157,34 +154,22 @@ impl Network {
 }
 
 impl Store for Network {
-    fn name(&self) -> &'static str {
-        "simulated"
-    }
-
-    fn ttl_range(&self) -> TtlRange {
-        self.0.oracle.store().ttl_range()
+    fn info(&self) -> StoreInfo {
+        let mut info = StoreInfo::new("simulated");
+        info.ttl_range = self.0.oracle.store().info().ttl_range;
+        info
     }
 
     fn supports(&self, feature: Feature) -> bool {
         match feature {
+            Feature::FinishCancelled => self.0.scenario.finishes_cancelled_requests,
+            Feature::Waitlist => self.0.scenario.waitlist && !self.supports(Feature::Queue),
             Feature::Keep => self.0.scenario.supports_min_hold,
             Feature::Watch => self.0.scenario.wakeups,
             Feature::Queue => self.0.scenario.wakeups && self.0.scenario.queue,
-            Feature::OnDemandWaitlist => self.0.scenario.on_demand && self.has_waitlist(),
+            Feature::OnDemandWaitlist => self.0.scenario.on_demand && self.supports(Feature::Waitlist),
             feature => self.0.oracle.store().supports(feature),
         }
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        self.0.oracle.store().supports_rerun_failed()
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        self.0.oracle.store().keeps_late_success()
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        self.0.scenario.finishes_cancelled_requests
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -198,10 +183,6 @@ impl Store for Network {
         }
         let lease = lease.clone();
         self.send(move |oracle| oracle.join(&lease, waiting)).await
-    }
-
-    fn has_waitlist(&self) -> bool {
-        self.0.scenario.waitlist && !self.supports(Feature::Queue)
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -244,15 +225,6 @@ impl Store for Network {
         self.0.oracle.store().inspect(key).await
     }
 
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.oracle.store().list(prefix, after, limit).await
-    }
-
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        let key: Arc<str> = key.into();
-        self.send(move |oracle| oracle.force_release(&key, token)).await
-    }
-
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.0.oracle.store().collect(retention, limit).await
     }
@@ -291,5 +263,15 @@ impl Store for Network {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         self.0.oracle.store().audit().await
+    }
+
+    async fn list(&self, request: ListRequest<'_>) -> Result<Vec<Record>, StoreError> {
+        self.0.oracle.store().list(request).await
+    }
+
+    async fn administer(&self, key: &str, action: AdminAction) -> Result<Option<Administered>, StoreError> {
+        let AdminAction::ForceRelease(token) = action else { return Ok(None) };
+        let key: Arc<str> = key.into();
+        Ok(Some(Administered::Forced(self.send(move |oracle| oracle.force_release(&key, token)).await?)))
     }
 }

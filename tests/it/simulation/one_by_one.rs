@@ -9,8 +9,8 @@ use super::network::Network;
 pub(super) struct OneByOneStore(pub(super) Network);
 
 impl Store for OneByOneStore {
-    lockattr::__forward_store!(0: name ttl_range supports_rerun_failed keeps_late_success finishes_cancelled_requests
-        acquire join has_waitlist waitlist renew release inspect list force_release collect watch audit);
+    lockattr::__forward_store!(0: info acquire join waitlist renew release inspect list collect watch audit
+        administer);
 
     fn supports(&self, feature: Feature) -> bool {
         feature != Feature::AtomicMany && self.0.supports(feature)

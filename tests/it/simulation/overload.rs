@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
+use lockattr::store::custom::StoreInfo;
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Guard, LockError, Locker, Moment, SimMachine};
 use tokio::sync::Semaphore;
@@ -38,14 +39,18 @@ impl LimitedLink {
 }
 
 impl Store for LimitedLink {
-    lockattr::__forward_store!(store: inspect list force_release collect audit);
+    lockattr::__forward_store!(store: inspect list collect audit administer);
 
-    fn name(&self) -> &'static str {
-        "link"
+    fn info(&self) -> StoreInfo {
+        let mut info = self.store.info();
+        info.name = "link";
+        info
     }
+
     fn supports(&self, feature: Feature) -> bool {
         matches!(feature, Feature::AtomicMany | Feature::OneStep)
     }
+
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.round_trip().await;
         self.store.acquire(lease).await

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::store::Store as _;
+use lockattr::store::custom::ListRequest;
 use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -158,7 +159,8 @@ async fn check_no_leaks(world: &World) {
             world.history.record_violation(Violation::Leak, || format!("{held:?} is still on the list"));
         }
     }
-    let records = world.oracle.store().list("", None, 100).await.expect("the memory store answers");
+    let records =
+        world.oracle.store().list(ListRequest::new("", None, 100)).await.expect("the memory store answers");
     if scenario.bug != Some(InjectedBug::AcquireIgnoresOwner) && !records.is_empty() {
         world.history.record_violation(Violation::OrphanedLease, || format!("{records:?}"));
     }

@@ -101,14 +101,13 @@ impl QueueingLink {
 }
 
 impl Store for QueueingLink {
-    lockattr::__forward_store!(store: name supports_rerun_failed keeps_late_success inspect list force_release collect audit);
+    lockattr::__forward_store!(store: info inspect list collect audit administer);
 
     fn supports(&self, feature: Feature) -> bool {
-        !matches!(feature, Feature::Watch | Feature::Queue) && self.store.supports(feature)
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        self.finishes_cancelled_requests
+        match feature {
+            Feature::FinishCancelled => self.finishes_cancelled_requests,
+            _ => !matches!(feature, Feature::Watch | Feature::Queue) && self.store.supports(feature),
+        }
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, AcquiredMany, Lease, Released};
-use lockattr::store::{EtcdStore, RedisStore, SqliteStore, Store, StoreError};
+use lockattr::store::{EtcdStore, Feature, RedisStore, SqliteStore, Store, StoreError};
 use lockattr::{LockBuilder, Locker};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -47,8 +47,11 @@ impl Requests {
 struct ObservedStore<S>(S, Arc<Requests>);
 
 impl<S: Store> Store for ObservedStore<S> {
-    lockattr::__forward_store!(0: name default_prefix ttl_range supports finishes_cancelled_requests watch renew
-        inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info watch renew inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::Waitlist && self.0.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.1.observe(self.0.acquire(lease)).await

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use lockattr::lease::{Holder, Lease, Mode, Owner};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Level, Store, StoreError, Watch, run_in_background,
 };
@@ -75,7 +76,7 @@ async fn an_unordered_store_is_listed_in_order_with_one_scan() {
         store.acquire(&lease(key, 1, Mode::Exclusive)).await.unwrap();
     }
     for (after, limit, expected) in [(None, 2, ["b1", "b2"]), (Some("b2"), 9, ["b3", "b4"])] {
-        let records = store.list("b", after, limit).await.unwrap();
+        let records = store.list(ListRequest::new("b", after, limit)).await.unwrap();
         assert_eq!(records.iter().map(|record| &*record.key).collect::<Vec<_>>(), expected);
     }
     assert_eq!(store.collect(Duration::ZERO, 9).await.unwrap(), 0);

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, FencingToken, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{FaultStore, Store, StoreError, Verb, Wake, Watch};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 
 use crate::servers::{self, clock::Clock};
 
@@ -163,12 +165,12 @@ pub(super) async fn one_connection_is_enough<S: Store + Clone>(store: &S, leases
 
 /// Uses every method of a store.
 pub(super) async fn call_every_method(store: &impl Store) -> Result<(), StoreError> {
-    let prefix = store.default_prefix();
+    let prefix = store.info().default_prefix;
     let all = ["a", "b"].map(|key| lease(&format!("{prefix}{key}")));
     store.acquire_many(&all).await?;
     assert!(matches!(store.acquire(&lease(&all[0].key)).await?, Acquired::Taken { .. }));
     assert!(matches!(store.renew(&all[0]).await?, Renewed::Renewed { .. }));
-    assert_eq!(store.list(prefix, None, 10).await?.len(), 2);
+    assert_eq!(store.list(ListRequest::new(prefix, None, 10)).await?.len(), 2);
     assert_eq!(store.release(&all[0], Some(TTL)).await?, Released::Released);
     let kept = store.inspect(&all[0].key).await?.unwrap();
     assert!(matches!(kept.state, RecordState::Kept { .. }), "{kept:?}");

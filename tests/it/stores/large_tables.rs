@@ -26,18 +26,18 @@ fn record_count() -> usize {
 async fn assert_collects_old_records(store: &impl Store) {
     let (started, mut removed) = (Instant::now(), 0);
     loop {
-        let batch = store.collect(store.retention(), 1000).await.unwrap();
+        let batch = store.collect(store.info().retention, 1000).await.unwrap();
         removed += batch;
         if batch < 1000 {
             break;
         }
     }
-    eprintln!("{}: collected {removed} in {:.1?}", store.name(), started.elapsed());
+    eprintln!("{}: collected {removed} in {:.1?}", store.info().name, started.elapsed());
     assert_eq!(removed, record_count() / OLD_ONE_IN);
 }
 
 async fn assert_lists_held_keys(store: impl Store) {
-    let (name, locker) = (store.name(), Locker::new(store));
+    let (name, locker) = (store.info().name, Locker::new(store));
     let keys = ["order:0", "order:4", "order:8", "order:c", "order:z"];
     let _guard = locker.lock_many(keys).acquire().await.unwrap();
     let started = Instant::now();

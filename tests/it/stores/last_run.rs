@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use lockattr::lease::{
     Acquired, Forced, LastRun, Lease, Record, RecordState, Released, Reopened, RunOutcome,
 };
-use lockattr::store::{MemoryStore, Store, StoreError};
+use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Guard, LockBuilder, LockError, Locker};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -29,8 +29,12 @@ type Call = fn(&Locker) -> LockBuilder;
 struct CrashingStore<S>(S);
 
 impl<S: Store> Store for CrashingStore<S> {
-    lockattr::__forward_store!(0: name default_prefix ttl_range supports offsets_windows supports_rerun_failed
-        acquire renew inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info acquire renew inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        !matches!(feature, Feature::LateSuccess | Feature::FinishCancelled | Feature::Waitlist)
+            && self.0.supports(feature)
+    }
 
     async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
         Ok(Released::Released)
@@ -323,7 +327,7 @@ async fn assert_reports_last_run<S: Store>(open: impl AsyncFn() -> S) {
 
     // Each case has its own keys, so their waits for an expiry can overlap. SQLite syncs one grant at a time, so on a
     // slow machine, it would refuse some calls of such a burst.
-    let limit = (open().await.name() == "sqlite").then_some(1);
+    let limit = (open().await.info().name == "sqlite").then_some(1);
     stream::iter(cases).for_each_concurrent(limit, |case| case).await;
 }
 
@@ -382,7 +386,11 @@ async fn etcd_reports_the_last_run() {
 struct StoreWithoutRemarks(MemoryStore);
 
 impl Store for StoreWithoutRemarks {
-    lockattr::__forward_store!(0: name supports renew release inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        !matches!(feature, Feature::LateSuccess | Feature::FinishCancelled) && self.0.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         // A clone would share its remarks with `lease`.
@@ -415,7 +423,11 @@ async fn done_is_inferred_from_the_remaining_time_without_remarks() {
 struct DelayedStore(MemoryStore);
 
 impl Store for DelayedStore {
-    lockattr::__forward_store!(0: name supports renew release inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.0.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         Ok(Acquired::taken(MINUTE.saturating_add(lease.lock_delay), None))

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockattr::lease::{Forced, RecordState};
-use lockattr::store::{MemoryStore, Store};
+use lockattr::store::custom::{AdminAction, Administered};
+use lockattr::store::{MemoryStore, Store, StoreError};
 use lockattr::{LockError, Locker};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -87,7 +88,7 @@ async fn assert_one_holder_ends(store: impl Store) {
 
 async fn assert_largest_limits_work(store: impl Store) {
     // Redis rejects a delay that exceeds its retention.
-    let accepts_delay = store.name() != "redis";
+    let accepts_delay = store.info().name != "redis";
     // A delay also extends the retention.
     assert_eq!(store.collect(Duration::MAX, 10).await.unwrap(), 0);
     let locker = Locker::new(store).prefix("limits:").unwrap();
@@ -135,12 +136,7 @@ async fn redis() {
     let _guard = locker.lock("k").permits(1).acquire().await.unwrap();
     tokio::spawn(Locker::new(server.store().await).lock("k").permits(1).wait(MINUTE).acquire());
     let waiters = super::common::eventually(async || {
-        locker
-            .list_waiting("")
-            .await
-            .unwrap()
-            .pop()
-            .ok_or_else(|| lockattr::store::StoreError::refused("none"))
+        locker.list_waiting("").await.unwrap().pop().ok_or_else(|| StoreError::refused("none"))
     });
     assert!(waiters.await.waiters.is_some_and(|waiters| waiters.count == 1 && waiters.is_lower_bound));
 }
@@ -175,16 +171,21 @@ async fn etcd() {
     check(async || lockattr::store::EtcdStore::connect(&server.url()).await.unwrap(), false).await;
 }
 
-/// A wrapper that was written before these methods existed.
-struct OldWrapper(MemoryStore);
+/// A store with only what every store must have.
+struct MinimalStore(MemoryStore);
 
-impl Store for OldWrapper {
-    lockattr::forward_store!(0: name supports acquire renew release inspect list force_release collect audit);
+impl Store for MinimalStore {
+    lockattr::forward_store!(0: info supports acquire renew release inspect list collect audit);
+
+    async fn administer(&self, key: &str, action: AdminAction) -> Result<Option<Administered>, StoreError> {
+        let AdminAction::ForceRelease(_) = action else { return Ok(None) };
+        self.0.administer(key, action).await
+    }
 }
 
 #[tokio::test]
 async fn a_store_without_the_methods_says_so_and_ends_nobody() {
-    let locker = Locker::new(OldWrapper(MemoryStore::new()));
+    let locker = Locker::new(MinimalStore(MemoryStore::new()));
     let guard = locker.lock("k").permits(2).acquire().await.unwrap();
     let error = locker.force_release_holder("k", guard.token()).await.unwrap_err();
     assert!(matches!(error, LockError::Unsupported { .. }), "{error}");

@@ -152,14 +152,14 @@ async fn only_one_off_records_go_early(
         read_keys().await
     };
 
-    assert_eq!(after(50, store.retention()).await, all);
+    assert_eq!(after(50, store.info().retention).await, all);
     assert_eq!(after(130, 2 * WEEK).await, all, "a longer retention applies to all rows");
 
     let (gone, kept): (BTreeSet<_>, BTreeSet<_>) = all.into_iter().partition(|key| key.contains("gone"));
     assert_eq!(gone.len(), 4 + 3 * size);
     let token = store.inspect("key:gone").await.unwrap().unwrap().token;
-    assert_eq!(after(0, store.retention()).await, kept);
-    assert_eq!(after(7 * 24 * 60, store.retention()).await, BTreeSet::new());
+    assert_eq!(after(0, store.info().retention).await, kept);
+    assert_eq!(after(7 * 24 * 60, store.info().retention).await, BTreeSet::new());
 
     let locker = Locker::new(store);
     assert!(locker.lock("key:gone").acquire().await.unwrap().token() > token);
@@ -265,7 +265,7 @@ async fn nats_looks_back_only_four_hours_for_one_off_records() {
     for (minutes, removed) in [(5 * 60, 0), (7 * 24 * 60, 1)] {
         assert_eq!(keys_of_cells(&store).await.len(), 1);
         shifted.forward(minutes);
-        assert_eq!(store.collect(store.retention(), 1000).await.unwrap(), removed);
+        assert_eq!(store.collect(store.info().retention, 1000).await.unwrap(), removed);
     }
 }
 

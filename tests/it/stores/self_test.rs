@@ -4,6 +4,7 @@
 #[path = "../../torture/broken.rs"]
 mod broken;
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{CheckOutcome, MemoryStore, SelfTest, Store};
 use lockattr::{LockError, Locker};
 
@@ -47,14 +48,14 @@ async fn a_store_error_is_neither_a_pass_nor_a_violation() {
     let not_run = CheckOutcome::NotRun("the store is broken".to_owned());
     assert!(report.checks.iter().any(|check| check.outcome == not_run), "{report}");
     assert!(!report.passed() && report.failures().count() == 0, "{report}");
-    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
 }
 
 #[tokio::test]
 async fn a_stall_longer_than_the_lease_is_no_violation() {
     let store = MemoryStore::new();
     let stall = async {
-        while store.list("", None, 1).await.unwrap().is_empty() {
+        while store.list(ListRequest::new("", None, 1)).await.unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
         std::thread::sleep(std::time::Duration::from_secs(2));

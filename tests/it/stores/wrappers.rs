@@ -80,6 +80,9 @@ mod shadowed {
     struct Vec;
 
     impl Store for Spawning {
+        lockattr::forward_store!(inner: info supports acquire acquire_many join waitlist watch release release_many
+            inspect list collect estimate_usage audit close_idle_connections waiters administer);
+
         async fn renew(&self, lease: &Lease) -> Result<Renewed> {
             let inner = self.inner.clone();
             let lease = lease.clone();
@@ -90,12 +93,6 @@ mod shadowed {
                 tokio::spawn(renewal).await.map_err(StoreError::unknown)?
             }
         }
-
-        lockattr::forward_store!(inner:
-            acquire acquire_many join has_waitlist waitlist watch release release_many
-            inspect list list_with_recent_runs force_release reopen pause collect retention estimate_usage audit
-            name location default_prefix ttl_range supports offsets_windows supports_rerun_failed keeps_late_success
-            finishes_cancelled_requests takeover_info close_idle_connections waiters force_release_holder);
     }
 }
 

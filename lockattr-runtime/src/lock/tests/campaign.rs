@@ -10,7 +10,7 @@ use crate::store::Store;
 struct DenyingStore(MemoryStore, Arc<AtomicBool>);
 
 impl Store for DenyingStore {
-    crate::__forward_store!(0: name ttl_range renew release inspect list force_release collect audit);
+    crate::__forward_store!(0: info renew release inspect list collect audit administer);
 
     fn supports(&self, _: Feature) -> bool {
         false

@@ -36,7 +36,11 @@ impl Crowded {
 }
 
 impl Store for Crowded {
-    crate::__forward_store!(0: name supports renew inspect list force_release collect audit);
+    crate::__forward_store!(0: info renew inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.0.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.race().await?;

@@ -120,35 +120,10 @@ async fn a_body_may_reacquire_a_key_that_it_has_lost() {
 struct PanicsAtRenewal(MemoryStore);
 
 impl crate::store::Store for PanicsAtRenewal {
-    fn name(&self) -> &'static str {
-        "panics"
-    }
-    fn supports(&self, feature: Feature) -> bool {
-        self.0.supports(feature)
-    }
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.0.acquire(lease).await
-    }
+    crate::__forward_store!(0: info supports acquire release inspect list administer collect audit);
+
     async fn renew(&self, _: &Lease) -> Result<Renewed, StoreError> {
         std::panic::resume_unwind(Box::new("in the driver"))
-    }
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        self.0.release(lease, keep).await
-    }
-    async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
-        self.0.inspect(key).await
-    }
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.list(prefix, after, limit).await
-    }
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        self.0.force_release(key, token).await
-    }
-    async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
-        self.0.collect(retention, limit).await
-    }
-    async fn audit(&self) -> Result<Audit, StoreError> {
-        self.0.audit().await
     }
 }
 

@@ -21,15 +21,14 @@ struct Basic {
 }
 
 impl Store for Basic {
-    crate::__forward_store!(store: name supports_rerun_failed acquire renew release inspect list force_release collect
-        audit);
+    crate::__forward_store!(store: info acquire renew release inspect list collect audit administer);
 
     fn supports(&self, feature: Feature) -> bool {
-        matches!(feature, Feature::Keep | Feature::OncePer)
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        self.finishes_cancelled_requests
+        match feature {
+            Feature::RerunFailed => self.store.supports(Feature::RerunFailed),
+            Feature::FinishCancelled => self.finishes_cancelled_requests,
+            _ => matches!(feature, Feature::Keep | Feature::OncePer),
+        }
     }
 }
 
@@ -147,7 +146,11 @@ async fn a_retried_release_warns_if_the_success_has_missed_its_minimum_hold() {
 struct Rejecting(MemoryStore, fn() -> StoreError);
 
 impl Store for Rejecting {
-    crate::__forward_store!(0: name supports acquire renew inspect list force_release collect audit);
+    crate::__forward_store!(0: info acquire renew inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.0.supports(feature)
+    }
 
     async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
         Err(self.1())

@@ -12,8 +12,7 @@ struct Unresponsive {
 }
 
 impl Store for Unresponsive {
-    crate::__forward_store!(store: name supports finishes_cancelled_requests renew release inspect list force_release
-        collect audit);
+    crate::__forward_store!(store: info supports renew release inspect list collect audit administer);
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.store.acquire(lease).await?;

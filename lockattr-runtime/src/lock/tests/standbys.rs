@@ -15,14 +15,14 @@ const HOUR: Duration = Duration::from_secs(3_600);
 struct Polled(FaultStore<MemoryStore>);
 
 impl Store for Polled {
-    crate::__forward_store!(0: name offsets_windows supports_rerun_failed acquire waitlist renew release inspect list force_release collect audit);
+    crate::__forward_store!(0: info acquire waitlist renew release inspect list collect audit administer);
 
     fn supports(&self, feature: Feature) -> bool {
-        !matches!(feature, Feature::Watch | Feature::Queue) && self.0.supports(feature)
-    }
-
-    fn has_waitlist(&self) -> bool {
-        true
+        match feature {
+            Feature::Watch | Feature::Queue | Feature::LateSuccess | Feature::FinishCancelled => false,
+            Feature::Waitlist => true,
+            _ => self.0.supports(feature),
+        }
     }
 }
 

@@ -63,11 +63,7 @@ async fn a_refused_key_does_not_hide_the_grant_of_the_one_before_it() {
 struct OneByOne(FaultStore<MemoryStore>);
 
 impl Store for OneByOne {
-    crate::__forward_store!(0: name supports acquire renew release inspect list force_release collect audit);
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        true
-    }
+    crate::__forward_store!(0: info supports acquire renew release inspect list collect audit administer);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,8 @@ use crate::lease::Lease;
 pub(crate) trait PinStore: Store + Clone {
     /// The transaction's connection.
     type Connection: Send;
+    /// The store's name, which `info` would take allocations to report.
+    const NAME: &'static str;
 
     /// Pins `leases` until the transaction ends. Returns `false` unless their owners hold all of them in the
     /// transaction's database.

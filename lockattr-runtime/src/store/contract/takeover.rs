@@ -17,6 +17,6 @@ pub struct TakeoverInfo {
     pub(crate) is_requested: bool,
     /// Whether `Locker::new` audits the store: a built-in one, or a wrapper that forwards this.
     pub(crate) is_auditable: bool,
-    /// `None` if the store has no grace period. It is no method of `Store`, because a wrapper would lose it in silence.
+    /// `None` if the store has no grace period.
     pub monitor: Option<Arc<dyn ServerMonitor>>,
 }

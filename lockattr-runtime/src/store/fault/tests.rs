@@ -115,8 +115,8 @@ async fn without_atomic_many_each_key_takes_its_own_request() {
 #[test]
 fn store_properties_are_forwarded_unless_hidden() {
     let store = FaultStore::new(MemoryStore::new());
-    assert_eq!((store.name(), store.default_prefix()), ("memory", ""));
-    assert_eq!(store.ttl_range(), MemoryStore::new().ttl_range());
+    assert_eq!((store.info().name, store.info().default_prefix), ("memory", ""));
+    assert_eq!(store.info().ttl_range, MemoryStore::new().info().ttl_range);
     assert!(store.watch().is_some() && store.supports(Feature::Watch));
     store.faults().hide(Feature::Watch);
     assert!(store.watch().is_none() && !store.supports(Feature::Watch));

@@ -15,6 +15,7 @@ use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Waiting,
 };
 use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::clock::StoreClock;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::lease::{FencingToken, Lease, Mode, Owner};
-use lockattr::store::Store as _;
+use lockattr::store::{Feature, Store as _};
 
 use super::{Oracle, op_of};
 use crate::simulation::history::Violation;
@@ -251,7 +251,7 @@ impl Oracle {
             exclusive.end =
                 Some(if end == LeaseEnd::Released && !is_live { LeaseEnd::ReleasedAfterExpiry } else { end });
             let kept = keep.map_or(now, |keep| exclusive.granted_at + keep);
-            let keeps_success = lease.is_success && self.store.keeps_late_success() && now < kept;
+            let keeps_success = lease.is_success && self.store.supports(Feature::LateSuccess) && now < kept;
             exclusive.free_at =
                 if is_live || keeps_success { kept.max(now) } else { exclusive.free_at.min(now) };
             exclusive.expires_at = exclusive.expires_at.min(now);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockattr::lease::{FencingToken, Lease, Paused, RunOutcome};
 use lockattr::store::Store as _;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{ExclusiveLease, LeaseEnd, Oracle, expect_ready};
 use crate::simulation::history::{Situation, Violation};

@@ -9,6 +9,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, Holder, Lease, RecordState, Released, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
 use mongodb::bson::doc;
 use sqlx::Executor as _;
@@ -122,7 +123,7 @@ async fn assert_requests_are_batched(store: &impl Store, proxy_state: &ProxyStat
         lease.ttl = Duration::from_millis(50);
         must_acquire(store, &lease).await;
     }
-    while !store.list(&format!("{KEY_TAG}expired"), None, 1).await.unwrap().is_empty() {}
+    while !store.list(ListRequest::new(&format!("{KEY_TAG}expired"), None, 1)).await.unwrap().is_empty() {}
     assert_eq!(count_renewed(store, &expired).await, 0);
     assert_minimum_holds_are_batched(store, proxy_state).await;
 }
@@ -139,7 +140,9 @@ async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &Prox
 
     // A lease this short may expire before its grant is reported.
     count_granted(store, &all).await;
-    while store.list(&format!("{KEY_TAG}kept"), None, KEYS).await.unwrap().len() > KEYS / 2 {}
+    while store.list(ListRequest::new(&format!("{KEY_TAG}kept"), None, KEYS)).await.unwrap().len() > KEYS / 2
+    {
+    }
 
     for (n, lease) in all.iter_mut().enumerate() {
         lease.is_success = n % 4 < 2;
@@ -249,7 +252,16 @@ async fn requests_are_batched_on_mysql() {
     let mut all = leases("label", 20);
     all[19].holder = Arc::new(Holder::new("", 0, "too long"));
     assert_eq!(count_granted(&store, &all).await, 19);
-    assert_eq!(server.store().await.list(&format!("{KEY_TAG}label"), None, 20).await.unwrap().len(), 19);
+    assert_eq!(
+        server
+            .store()
+            .await
+            .list(ListRequest::new(&format!("{KEY_TAG}label"), None, 20))
+            .await
+            .unwrap()
+            .len(),
+        19
+    );
     a_lost_response_is_unknown(&store, &proxy_state).await;
 }
 

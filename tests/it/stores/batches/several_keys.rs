@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
 use lockattr::lease::{AcquiredMany, Mode, Owner};
+use lockattr::store::custom::ListRequest;
 use sqlx::PgPool;
 
 use super::*;
@@ -38,7 +39,7 @@ async fn is_granted(store: &PostgresStore, leases: &[Lease]) -> bool {
 }
 
 async fn held_keys(store: &PostgresStore, prefix: &str) -> BTreeSet<Arc<str>> {
-    let records = store.list(&format!("{KEY_TAG}{prefix}"), None, 10 * KEYS).await.unwrap();
+    let records = store.list(ListRequest::new(&format!("{KEY_TAG}{prefix}"), None, 10 * KEYS)).await.unwrap();
     records.into_iter().map(|record| record.key).collect()
 }
 

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 use futures_util::future::join_all;
 use lockattr::lease::{Mode, Owner};
-use lockattr::store::MemoryStore;
+use lockattr::store::{Feature, MemoryStore};
 use sqlx::postgres::PgListener;
 use sqlx::{AssertSqlSafe, PgPool};
 
@@ -57,7 +57,11 @@ const LOG_BATCHES: &str = "
 struct Spy(MemoryStore, Arc<OnceLock<Lease>>);
 
 impl Store for Spy {
-    lockattr::__forward_store!(0: name supports renew release inspect list force_release collect audit);
+    lockattr::__forward_store!(0: info renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        !matches!(feature, Feature::FinishCancelled | Feature::Waitlist) && self.0.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         self.1.get_or_init(|| lease.clone());

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use lockattr::conformance::{cases, run};
 use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Record, RecordState, Released, Renewed, Reopened,
-    Waiting,
+    Acquired, AcquiredMany, Forced, Lease, Record, RecordState, Released, Renewed, Waiting,
 };
+use lockattr::store::custom::{AdminAction, Administered, StoreInfo};
 use lockattr::store::{
-    Audit, Feature, MemoryStore, Store, StoreError, TtlRange, WaitlistRequest, WaitlistStatus, Watch,
+    Audit, Feature, MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Watch,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,44 +73,25 @@ impl Broken {
 
 #[deny(clippy::missing_trait_methods, reason = "a method that is missing here would hide the fault")]
 impl Store for Broken {
-    fn location(&self) -> Option<String> {
-        self.0.location()
-    }
+    lockattr::__forward_store!(0: waiters close_idle_connections estimate_usage list);
 
-    fn name(&self) -> &'static str {
-        "broken"
-    }
-
-    fn finishes_cancelled_requests(&self) -> bool {
-        false
-    }
-
-    fn default_prefix(&self) -> &'static str {
-        self.0.default_prefix()
-    }
-
-    fn ttl_range(&self) -> TtlRange {
-        self.0.ttl_range()
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.name = "broken";
+        info
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        self.0.supports(feature)
-    }
-
-    fn offsets_windows(&self) -> bool {
-        self.1 != Fault::LacksOffsetSupport && self.0.offsets_windows()
-    }
-
-    fn supports_rerun_failed(&self) -> bool {
-        self.0.supports_rerun_failed()
-    }
-
-    fn keeps_late_success(&self) -> bool {
-        self.1 != Fault::LacksLateSuccessSupport && self.0.keeps_late_success()
-    }
-
-    fn retention(&self) -> Duration {
-        self.0.retention()
+        match feature {
+            Feature::WindowOffset => {
+                self.1 != Fault::LacksOffsetSupport && self.0.supports(Feature::WindowOffset)
+            }
+            Feature::LateSuccess => {
+                self.1 != Fault::LacksLateSuccessSupport && self.0.supports(Feature::LateSuccess)
+            }
+            Feature::FinishCancelled => false,
+            _ => self.0.supports(feature),
+        }
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
@@ -131,10 +112,6 @@ impl Store for Broken {
 
     async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
         self.0.join(lease, waiting).await
-    }
-
-    fn has_waitlist(&self) -> bool {
-        self.0.has_waitlist()
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -184,23 +161,6 @@ impl Store for Broken {
         self.0.inspect(key).await
     }
 
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.list(prefix, after, limit).await
-    }
-
-    lockattr::__forward_store!(0: pause waiters force_release_holder list_with_recent_runs takeover_info close_idle_connections estimate_usage);
-
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        if self.1 == Fault::CannotForceExpired && self.is_free(key).await {
-            return Ok(Forced::Changed);
-        }
-        self.0.force_release(key, token).await
-    }
-
-    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.0.reopen(key, token).await
-    }
-
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {
         self.0.collect(retention, limit).await
     }
@@ -211,6 +171,14 @@ impl Store for Broken {
 
     async fn audit(&self) -> Result<Audit, StoreError> {
         self.0.audit().await
+    }
+
+    async fn administer(&self, key: &str, action: AdminAction) -> Result<Option<Administered>, StoreError> {
+        let is_forced = matches!(action, AdminAction::ForceRelease(_));
+        if is_forced && self.1 == Fault::CannotForceExpired && self.is_free(key).await {
+            return Ok(Some(Administered::Forced(Forced::Changed)));
+        }
+        self.0.administer(key, action).await
     }
 }
 

@@ -40,14 +40,10 @@ impl Reversed {
 }
 
 impl Store for Reversed {
-    lockattr::forward_store!(inner: name ttl_range renew inspect list force_release collect audit);
+    lockattr::forward_store!(inner: info renew inspect list collect audit administer);
 
-    fn supports(&self, _: Feature) -> bool {
-        false
-    }
-
-    fn has_waitlist(&self) -> bool {
-        true
+    fn supports(&self, feature: Feature) -> bool {
+        feature == Feature::Waitlist
     }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {

@@ -51,7 +51,7 @@ async fn check(disk: &Disk, store: impl Store + Clone, expected: Ack) {
     let locker = Locker::new(store.clone());
     // Creating a table or a session needs a sync too, which must not be mistaken for that of the grant.
     let _first = locker.lock("first").expires(LEASE).wait(TTL).acquire().await.unwrap();
-    let lease = Lease::new(format!("{}renewed", store.default_prefix()), Owner::random(), LEASE);
+    let lease = Lease::new(format!("{}renewed", store.info().default_prefix), Owner::random(), LEASE);
     must_acquire(&store, &lease).await;
 
     let acquire = locker.lock("granted").expires(LEASE).wait(TTL).acquire();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{DynamoDbStore, Store as _};
 
 use super::gateway::{Gateway, header};
@@ -37,7 +38,7 @@ async fn only_a_listing_scans_the_table() {
     store.estimate_usage("").await.unwrap();
     assert_eq!(gateway.take_actions(), [""; 0]);
 
-    store.list(&new_key(), None, 10).await.unwrap();
+    store.list(ListRequest::new(&new_key(), None, 10)).await.unwrap();
     assert_eq!(gateway.take_actions(), ["Scan"]);
 }
 

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use lockattr::Locker;
 use lockattr::etcd_client::Client;
 use lockattr::lease::{Acquired, Lease, Owner, RecordState};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{EtcdStore, Store};
 
 use super::proxy::{Omit, Proxy};
@@ -35,7 +36,7 @@ async fn a_held_key_is_not_granted_when_reads_omit_the_lease() {
         let second = other.acquire(&lease()).await.unwrap();
         assert!(matches!(second, Acquired::Taken { .. }), "{omit:?}: {second:?}");
         assert!(matches!(other.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }));
-        assert_eq!(other.list("", None, 10).await.unwrap().len(), 1);
+        assert_eq!(other.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
         other.release(&held, None).await.unwrap();
         must_acquire(&other, &lease()).await;
     }

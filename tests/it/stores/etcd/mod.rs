@@ -275,7 +275,7 @@ async fn keys_start_with_a_slash_only_on_request() {
         let store = store(&(server.url() + path)).await;
         common::must_acquire(&store, &lease("job")).await;
         assert_eq!(client.get(format!("{directory}record/job"), None).await.unwrap().count(), 1, "{path}");
-        assert_eq!(store.location(), Some(format!("{} (directory {directory})", server.url())));
+        assert_eq!(store.info().location, Some(format!("{} (directory {directory})", server.url())));
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use lockattr::lease::{Forced, Holder, Lease, Mode, Owner, RecordState, Released};
 use lockattr::store::{RedisStore, Store};
 use lockattr::uuid::Uuid;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{Gate, HOUR, Request, lease, send, state};
 use crate::stores::common::error_cause;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{MySqlStore, Store};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection};
 
@@ -49,7 +50,7 @@ async fn holders_stop_before_a_promoted_replica_grants_their_keys() {
     assert_grace(&url).await;
 
     let store = MySqlStore::connect(&url).await.unwrap();
-    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     store.collect(Duration::ZERO, 10).await.unwrap();
     assert!(has_row(&pair.replica, MARKER).await);
     holders.assert_stopped_before(&connect(&url).await).await;

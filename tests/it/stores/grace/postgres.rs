@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockattr::Locker;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{PostgresStore, Store};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use tokio::task::JoinSet;
@@ -72,7 +73,7 @@ async fn operators_neither_wait_nor_meet_the_marker() {
     let url = with_parameter(&pair.replica.url(), "lockattr_grace=3000");
     assert_grace(&url).await;
     let store = PostgresStore::connect(&url).await.unwrap();
-    let listed = store.list_with_recent_runs("", None, 10, Duration::MAX).await.unwrap().unwrap();
+    let listed = store.list(ListRequest::new("", None, 10).with_recent_runs(Duration::MAX)).await.unwrap();
     assert!(listed.iter().all(|record| &*record.key == "impatient"), "{listed:?}");
     store.collect(Duration::ZERO, 10).await.unwrap();
     assert!(has_row(&pair.replica, MARKER).await);

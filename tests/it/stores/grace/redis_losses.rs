@@ -138,11 +138,8 @@ struct Wrapper(RedisStore);
 
 /// The methods that the manual has always listed.
 impl Store for Wrapper {
-    lockattr::forward_store!(0:
-        acquire acquire_many join has_waitlist waitlist watch renew release release_many
-        inspect list list_with_recent_runs force_release reopen pause collect retention estimate_usage audit
-        name location default_prefix ttl_range supports offsets_windows supports_rerun_failed keeps_late_success
-        finishes_cancelled_requests takeover_info close_idle_connections waiters force_release_holder);
+    lockattr::forward_store!(0: info supports acquire acquire_many join waitlist watch renew release release_many
+        inspect list collect estimate_usage audit close_idle_connections waiters administer);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use lockattr::lease::{Lease, Owner, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{KubernetesStore, Store};
 use lockattr::{LockError, Locker};
 
@@ -52,7 +53,7 @@ async fn get_create_and_patch_permissions_suffice_to_lock_and_wait() {
     kubectl_as_admin("create role least --resource leases --verb get,create,patch");
     let store = connect(&format!("token: {}", create_service_account("least", "least"))).await.unwrap();
     eventually(async || store.inspect("least").await).await;
-    assert!(store.list("", None, 1).await.is_err());
+    assert!(store.list(ListRequest::new("", None, 1)).await.is_err());
     let crashed = must_acquire(&store, &Lease::new("least", Owner::random(), Duration::from_secs(2))).await;
     let guard = Locker::new(store).lock("least").wait(Duration::from_secs(30)).acquire().await.unwrap();
     assert!(guard.token() > crashed);

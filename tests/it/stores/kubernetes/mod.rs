@@ -65,7 +65,7 @@ async fn lease_names_and_the_location_are_stable() {
     must_acquire(&store, &lease("Order:7")).await;
     let names = kubectl(&server(), "get leases -n locks -l lockattr/set=names -o name", "").unwrap();
     assert_eq!(names.trim(), "lease.coordination.k8s.io/names.order-7.d9c7afadd33382d0857ff1ab95d298ae");
-    assert_eq!(store.location(), Some(format!("{}, namespace locks, set names", server().address())));
+    assert_eq!(store.info().location, Some(format!("{}, namespace locks, set names", server().address())));
 }
 
 #[tokio::test]

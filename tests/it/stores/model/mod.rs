@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use lockattr::Moment;
 use lockattr::lease::{Lease, Mode, Owner, RecordState};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{MemoryStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use proptest::prelude::*;
 
 mod groups;
@@ -152,7 +154,7 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
             assert_eq!(seen, reference.state(key), "after {op:?}");
             listed.extend(record.filter(|record| record.state != RecordState::Free));
         }
-        assert_eq!(store.list("", None, 10).await.unwrap(), listed);
+        assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), listed);
     }
 }
 

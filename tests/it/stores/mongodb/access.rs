@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Holder, RecordState, Released, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Credentials, Level, MongoDbOptions, MongoDbStore, Store};
 use mongodb::bson::{Document, doc};
 use mongodb::event::EventHandler;
@@ -344,7 +345,7 @@ async fn foreign_documents_are_left_unchanged() {
         let text = error_cause(&error);
         assert!(!error.is_unknown() && text.contains("not a lock") && text.contains("delete it"), "{text}");
     }
-    assert!(store.list("", None, 10).await.unwrap().is_empty());
+    assert!(store.list(ListRequest::new("", None, 10)).await.unwrap().is_empty());
     assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 0);
     assert_eq!(records.find_one(doc! {"_id": "job"}).await.unwrap(), Some(other));
     // The store works as usual beside that document.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
 use lockattr::store::{MongoDbStore, Store, StoreError, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};

@@ -67,7 +67,7 @@ async fn url_parameters_of_other_drivers_work_or_are_named_in_the_error() {
     let url = shared_url();
     let options = "socketTimeoutMS=30000&authMechanism=DEFAULT&uuidRepresentation=standard&compressors=zlib\
                    &zlibCompressionLevel=6&appName=MongoDB%20Compass&3t.uriVersion=3&retryWrites=False";
-    let location = MongoDbStore::connect(&format!("{url}&{options}")).await.unwrap().location().unwrap();
+    let location = MongoDbStore::connect(&format!("{url}&{options}")).await.unwrap().info().location.unwrap();
     assert!(
         location.ends_with("/lockattr (collection lockattr_lock)") && !location.contains('@'),
         "{location}"

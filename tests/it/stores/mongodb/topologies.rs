@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
@@ -131,7 +132,12 @@ async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
     members[1].kill().unwrap();
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(error_cause(&error).contains("arbiter"), "{error:?}");
-    MongoDbStore::connect(&members[0].url()).await.unwrap().list("", None, 10).await.unwrap();
+    MongoDbStore::connect(&members[0].url())
+        .await
+        .unwrap()
+        .list(ListRequest::new("", None, 10))
+        .await
+        .unwrap();
 }
 
 /// Forwards to a router's port for load balancers.

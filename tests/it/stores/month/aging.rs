@@ -101,7 +101,7 @@ async fn age(
 
         let retention = if let Some(clock) = &mut clock {
             clock.forward(DAY)?;
-            store.retention()
+            store.info().retention
         } else {
             tokio::time::sleep_until((mornings[day - 1] + SHORT_DAY).into()).await;
             mornings[day.saturating_sub(7)].elapsed()
@@ -134,7 +134,7 @@ async fn call(store: &impl Store, locker: &Locker, n: usize, day: Duration) -> R
     let key = format!("order:{}", Uuid::new_v4());
     let request = match n % 10 {
         0 => {
-            let ttl = store.ttl_range().min.max(SHORT_DAY);
+            let ttl = store.info().ttl_range.min.max(SHORT_DAY);
             let crashed = Lease::new([locker.key_prefix(), &key].concat(), Owner::random(), ttl);
             assert!(matches!(store.acquire(&crashed).await?, Acquired::Granted { .. }));
             return Ok(());

@@ -16,7 +16,7 @@ async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
     let server = Server::start(&[]);
     let (store, job) = (server.store().await, lease("job"));
     assert_eq!(
-        store.location().unwrap(),
+        store.info().location.unwrap(),
         format!("mysql://{}/app (table lockattr_lock)", server.0.endpoint.address())
     );
     store.acquire(&job).await.unwrap();

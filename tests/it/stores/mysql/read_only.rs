@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use lockattr::Locker;
 use lockattr::lease::{Released, Renewed};
 use lockattr::store::{MySqlStore, Store, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::Row as _;
 
 use super::server::Server;

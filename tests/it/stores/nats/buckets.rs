@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner, Released};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, NatsOptions, NatsStore, Store};
 
 use super::{connect, start, stream_info};
@@ -148,7 +149,7 @@ async fn a_tombstone_blocks_no_key_and_is_collected() {
         let first = lease("job");
         let token = must_acquire(&store, &first).await;
         publish("job", headers, "");
-        assert_eq!(store.list("", None, 10).await.unwrap(), []);
+        assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
         let second = lease("job");
         assert!(must_acquire(&connect(&server).await, &second).await > token);
         assert_eq!(store.release(&first, None).await.unwrap(), Released::NotHeld);
@@ -178,7 +179,7 @@ async fn a_large_bucket_is_listed_and_collected() {
         join_all(chunk[held..].iter().map(async |lease| store.release(lease, None).await.unwrap())).await;
     }
     let started = std::time::Instant::now();
-    assert_eq!(store.list("order:", None, 100).await.unwrap().len(), 30);
+    assert_eq!(store.list(ListRequest::new("order:", None, 100)).await.unwrap().len(), 30);
     eprintln!("listed in {:.1?}", started.elapsed());
     assert_eq!(store.collect(hour, 1000).await.unwrap(), 0);
     let started = std::time::Instant::now();

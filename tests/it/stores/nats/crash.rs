@@ -1,5 +1,6 @@
 //! A server that crashes can bring back the message before a purged one, which for a released key is its grant.
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store as _};
 use lockattr::{LockError, Locker, distributed_lock};
 
@@ -25,12 +26,12 @@ async fn a_released_long_lease_stays_free_after_a_collection_and_a_crash() {
     }
 
     shifted.forward(2 * 60);
-    let removed = store.collect(store.retention(), 100).await.unwrap();
+    let removed = store.collect(store.info().retention, 100).await.unwrap();
     locker.lock("later").run(async |_| ()).await.unwrap();
     server.kill().unwrap();
     server.restart().unwrap();
 
-    let held = NatsStore::connect(&url).await.unwrap().list("", None, 100).await.unwrap();
+    let held = NatsStore::connect(&url).await.unwrap().list(ListRequest::new("", None, 100)).await.unwrap();
     assert!(held.is_empty(), "{} keys are held again", held.len());
     assert_eq!(removed, 0);
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, RecordState};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
@@ -182,11 +183,11 @@ async fn a_listing_waits_briefly_until_its_consumer_is_reachable() {
     must_acquire(&store, &lease("job")).await;
 
     proxy.unrouted_pulls.store(1, SeqCst);
-    assert_eq!(store.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
     assert_eq!(proxy.unrouted_pulls.load(SeqCst), 0);
 
     proxy.unrouted_pulls.store(100, SeqCst);
-    let error = store.list("", None, 10).await.unwrap_err();
+    let error = store.list(ListRequest::new("", None, 10)).await.unwrap_err();
     assert!(error_cause(&error).contains("interrupted"), "{error}");
     assert_eq!(100 - proxy.unrouted_pulls.load(SeqCst), 11, "the first pull, and one after each wait");
 }

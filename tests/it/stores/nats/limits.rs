@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsOptions, NatsStore, Store};
 use lockattr::{LockError, Locker, distributed_lock};
 
@@ -52,7 +53,7 @@ async fn a_listing_stays_within_the_servers_batch_limit() {
             }
         }
 
-        assert_eq!(store.list("", None, 100).await.unwrap().len(), 2, "{batch}");
+        assert_eq!(store.list(ListRequest::new("", None, 100)).await.unwrap().len(), 2, "{batch}");
         assert_eq!(store.collect(Duration::ZERO, 100).await.unwrap(), 6, "{batch}");
     }
 }
@@ -136,8 +137,8 @@ async fn only_the_scan_after_a_rejected_write_reads_the_whole_bucket() {
     pay(&today, "first", WAIT).await.unwrap();
     must_acquire(&tomorrow, &lease("last room")).await;
     tomorrow.acquire(&lease("no room")).await.unwrap_err();
-    assert_eq!(tomorrow.collect(tomorrow.retention(), 100).await.unwrap(), 1);
+    assert_eq!(tomorrow.collect(tomorrow.info().retention, 100).await.unwrap(), 1);
 
     pay(&today, "second", WAIT).await.unwrap();
-    assert_eq!(tomorrow.collect(tomorrow.retention(), 100).await.unwrap(), 0);
+    assert_eq!(tomorrow.collect(tomorrow.info().retention, 100).await.unwrap(), 0);
 }

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use data_encoding::BASE64URL_NOPAD;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
@@ -256,9 +257,9 @@ async fn a_domain_is_reached_from_inside_and_through_a_leaf_node() {
         NatsStore::connect(&through_leaf).await.map_err(lockattr::store::StoreError::refused)
     })
     .await;
-    assert_eq!(outside.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(outside.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
     outside.release(&job, None).await.unwrap();
-    assert_eq!(inside.list("", None, 10).await.unwrap(), []);
+    assert_eq!(inside.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     assert_works(&through_leaf.replace("/locks?", "/second?")).await;
     assert_fails(
         &format!("nats://{}/other?domain=hub", leaf.endpoint.address()),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::lease::RecordState;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store, StoreError, Wake};
 
 use super::{connect, documented_permissions, server_for};
@@ -58,7 +59,7 @@ async fn looking_needs_no_permission_to_write() {
     must_acquire(&connect(&server).await, &lease("job")).await;
     let store = NatsStore::connect(&url).await.unwrap();
     assert!(matches!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }));
-    assert_eq!(store.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
     store.audit().await.unwrap();
     assert_eq!(count_violations(&server), 0);
     assert_denied(&store.acquire(&lease("secret")).await.unwrap_err(), "$KV.locks.>`");
@@ -83,7 +84,7 @@ async fn locks_work_without_purges_and_consumers() {
         let (_server, url) = start_without(&[removed]).await;
         let store = NatsStore::connect(&url).await.unwrap();
         Locker::new(store.clone()).lock("secret").run(async |_| ()).await.unwrap();
-        assert_eq!(store.list("", None, 10).await.is_ok(), is_listable);
+        assert_eq!(store.list(ListRequest::new("", None, 10)).await.is_ok(), is_listable);
         assert_denied(&store.collect(Duration::ZERO, 10).await.unwrap_err(), removed);
     }
 }
@@ -110,5 +111,5 @@ async fn concurrent_requests_share_one_subscription() {
 
     let leases: Vec<_> = (0..50).map(|n| lease(&format!("job{n}"))).collect();
     futures_util::future::join_all(leases.iter().map(|lease| must_acquire(&store, lease))).await;
-    assert_eq!(store.list("", None, 100).await.unwrap().len(), 50);
+    assert_eq!(store.list(ListRequest::new("", None, 100)).await.unwrap().len(), 50);
 }

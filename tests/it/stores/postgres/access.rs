@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use lockattr::Locker;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, Store, StoreError};
 use sqlx::{Executor as _, Row as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -146,7 +147,7 @@ async fn read_only_servers_are_not_used() {
     let store = PostgresStore::connect(&server.url()).await.unwrap();
     let error = store.acquire(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("read-only"), "{}", error_cause(&error));
-    assert_eq!(store.list("", None, 10).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     let started = Instant::now();
     let error = Locker::new(store).lock("job").wait(TTL).acquire().await.unwrap_err();
     assert!(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::lease::{Acquired, AcquiredMany, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{PostgresStore, Store, Wake};
 use sqlx::{Connection as _, Executor as _, Row as _};
 
@@ -352,7 +353,7 @@ async fn a_list_does_not_fetch_free_records_through_the_index() {
         .await;
 
     let reader = PostgresStore::connect(&format!("{}&application_name=reader", server.url())).await.unwrap();
-    assert_eq!(reader.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(reader.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
 
     // A session reports its statistics when it ends.
     server

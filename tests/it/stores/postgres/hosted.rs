@@ -16,7 +16,7 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
     let url = format!("jdbc:postgresql://{hosts}/postgres?user=postgres&target_session_attrs=read-write");
     let (store, job) = (PostgresStore::connect(&url).await.unwrap(), lease("job"));
     assert_eq!(
-        store.location().unwrap(),
+        store.info().location.unwrap(),
         format!("postgres://{hosts}/postgres (table public.lockattr_lock)")
     );
     assert!(matches!(store.acquire(&job).await, Ok(Acquired::Granted { .. })));

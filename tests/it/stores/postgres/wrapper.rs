@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Record, Released, Renewed, Reopened};
+use lockattr::lease::{Acquired, Lease, Record, Released, Renewed};
+use lockattr::store::custom::StoreInfo;
 use lockattr::store::{Audit, Feature, PostgresStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
 
 use super::server;
@@ -10,16 +11,19 @@ use super::server;
 struct Wrapper(PostgresStore);
 
 impl Store for Wrapper {
-    fn name(&self) -> &'static str {
-        "wrapper"
+    lockattr::forward_store!(0: list administer);
+
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.name = "wrapper";
+        info
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        feature != Feature::AtomicMany && self.0.supports(feature)
-    }
-
-    fn has_waitlist(&self) -> bool {
-        self.0.has_waitlist()
+        !matches!(
+            feature,
+            Feature::AtomicMany | Feature::RerunFailed | Feature::LateSuccess | Feature::FinishCancelled
+        ) && self.0.supports(feature)
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -40,20 +44,6 @@ impl Store for Wrapper {
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
         self.0.inspect(key).await
-    }
-
-    async fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Result<Vec<Record>, StoreError> {
-        self.0.list(prefix, after, limit).await
-    }
-
-    async fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {
-        self.0.force_release(key, token).await
-    }
-
-    lockattr::forward_store!(0: pause);
-
-    async fn reopen(&self, key: &str, token: FencingToken) -> Result<Reopened, StoreError> {
-        self.0.reopen(key, token).await
     }
 
     async fn collect(&self, retention: Duration, limit: usize) -> Result<usize, StoreError> {

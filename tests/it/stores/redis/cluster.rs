@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, Released};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Feature, RedisStore, Store, Wake};
 use lockattr::{LockBuilder, Locker};
 
@@ -31,14 +32,14 @@ async fn records_in_all_slots_are_listed_and_removed() {
         store.acquire_many(&leases).await.unwrap(),
         lockattr::lease::AcquiredMany::Granted { .. }
     ));
-    let listed = store.list("job:", None, 100).await.unwrap();
+    let listed = store.list(ListRequest::new("job:", None, 100)).await.unwrap();
     assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
     assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
     let mut removed = 0;
     while removed < 30 {
         removed += store.collect(Duration::ZERO, 7).await.unwrap();
     }
-    assert_eq!(store.list("job:", None, 100).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new("job:", None, 100)).await.unwrap(), []);
 }
 
 #[tokio::test]

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Waiting};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{RedisStore, Store, Watch};
 use lockattr::{Locker, Moment};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::stores::common::{TTL, error_cause, lease, must_acquire};
@@ -212,7 +214,7 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
         store.force_release(key, FencingToken::new(1)).await.unwrap();
     }
 
-    assert_eq!(store.list("", None, 100).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new("", None, 100)).await.unwrap(), []);
     assert_eq!(store.collect(Duration::ZERO, 100).await.unwrap(), 0);
     assert_eq!(server.query::<usize>(&["DBSIZE"]), 4);
     assert_eq!(server.query::<usize>(&["HLEN", "hash"]), 3);
@@ -247,7 +249,7 @@ async fn ten_thousand_keys_are_listed_in_pages() {
     wanted.sort();
     let (mut seen, mut after) = (Vec::new(), None);
     loop {
-        let page = store.list("list*[", after.as_deref(), 1500).await.unwrap();
+        let page = store.list(ListRequest::new("list*[", after.as_deref(), 1500)).await.unwrap();
         seen.extend(page.iter().map(|record| record.key.clone()));
         match page.last() {
             Some(last) if page.len() == 1500 => after = Some(last.key.clone()),
@@ -267,7 +269,7 @@ async fn unusual_keys_and_holders_round_trip() {
         let mut lease = lease(key);
         lease.holder = Arc::new(Holder::new("a b\u{e9}", 7, "line\nand {other}\n"));
         let token = must_acquire(&store, &lease).await;
-        let record = store.list(key, None, 10).await.unwrap().pop().unwrap();
+        let record = store.list(ListRequest::new(key, None, 10)).await.unwrap().pop().unwrap();
         assert_eq!((&*record.key, record.token), (key, token));
         match record.state {
             RecordState::Held { holder, .. } => assert_eq!(holder, lease.holder),

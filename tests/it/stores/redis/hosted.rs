@@ -1,5 +1,6 @@
 //! Imitations of hosted services and proxies.
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Feature, RedisStore, Store};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -49,6 +50,6 @@ async fn hidden_sharding_is_detected_and_disables_atomic_many() {
     must_acquire(&store, &lease("a")).await;
     must_acquire(&store, &lease("b")).await;
     assert!(store.supports(Feature::AtomicMany));
-    assert_eq!(store.list("", None, 9).await.unwrap().len(), 2);
+    assert_eq!(store.list(ListRequest::new("", None, 9)).await.unwrap().len(), 2);
     assert!(!store.supports(Feature::AtomicMany));
 }

@@ -2,6 +2,7 @@
 
 use lockattr::Locker;
 use lockattr::lease::{Mode, Released, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, Store};
 
 use super::server::{Server, lease};
@@ -55,5 +56,5 @@ async fn a_record_that_may_not_be_read_is_not_reported_as_free() {
     server.execute(&["ACL", "SETUSER", "default", "-hmget"]);
     let error = store.inspect(&job.key).await.unwrap_err();
     assert!(error_cause(&error).contains("hmget"), "{error:?}");
-    store.list("", None, 10).await.unwrap_err();
+    store.list(ListRequest::new("", None, 10)).await.unwrap_err();
 }

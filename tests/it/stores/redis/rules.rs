@@ -24,6 +24,7 @@ use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, RecordState, Released, Remark, Turn, Waiting,
 };
 use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
+use lockattr_runtime::store::StoreExt as _;
 use uuid::Uuid;
 
 use crate::rng::Rng;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, Lease, Owner, Renewed};
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{SqliteOptions, SqliteStore, Store};
 use lockattr::{LockError, Locker};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
@@ -196,7 +197,7 @@ async fn an_interrupted_checkpoint_loses_no_lock() {
     patch(&copy, 28, &20_u32.to_be_bytes());
     drop(store);
     let reopened = SqliteStore::open(&copy).await.unwrap();
-    assert_eq!(reopened.list("", None, 1000).await.unwrap().len(), 200);
+    assert_eq!(reopened.list(ListRequest::new("", None, 1000)).await.unwrap().len(), 200);
     assert!(!is_granted(&reopened, &lease(&format!("{:0>300}", 7))).await);
 }
 

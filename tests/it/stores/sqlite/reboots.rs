@@ -9,7 +9,9 @@ use lockattr::Moment;
 use lockattr::lease::{
     Acquired, AcquiredMany, FencingToken, Lease, Mode, Owner, RecordState, Released, Renewed,
 };
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, SqliteOptions, SqliteStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use tempfile::TempDir;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -75,7 +77,7 @@ async fn after_a_reboot_every_key_is_free_at_once() {
 
     let rebooted = Machine::new(5 * SECOND, NOON + 20 * SECOND);
     let new = rebooted.open(&path, "new").await;
-    assert_eq!(new.list("", None, 10).await.unwrap(), []);
+    assert_eq!(new.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     assert_eq!(new.renew(&dead).await.unwrap(), Renewed::Lost);
     assert_eq!(new.acquire(&dead).await.unwrap(), Acquired::Spent);
     let mut careful = waiting;

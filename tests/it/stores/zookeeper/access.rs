@@ -1,5 +1,6 @@
 //! ACLs, connection limits and latency.
 
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Store as _, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acls, Client, CreateMode};
 
@@ -30,7 +31,7 @@ async fn an_authenticated_client_makes_the_root_private_but_not_its_ancestors() 
 async fn a_user_does_not_shut_anonymous_clients_out_of_their_root() {
     let anonymous = store(&url("", "/public")).await;
     must_acquire(&store(&url("ann:hunter2@", "/public")).await, &lease("job")).await;
-    assert_eq!(anonymous.list("", None, 10).await.unwrap().len(), 1);
+    assert_eq!(anonymous.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -47,7 +48,7 @@ async fn two_passwords_share_locks_during_a_rotation() {
     must_acquire(&stores[0], &lease("a")).await;
     must_acquire(&stores[1], &lease("b")).await;
     for store in stores {
-        assert_eq!(store.list("", None, 10).await.unwrap().len(), 2);
+        assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap().len(), 2);
     }
 }
 
@@ -84,7 +85,7 @@ async fn tls_without_the_drivers_feature_is_rejected() {
 async fn the_location_has_every_host_and_no_login() {
     let address = address();
     let store = store(&format!("zk://ann:hunter2@{address}/located?backup={address}")).await;
-    assert_eq!(store.location(), Some(format!("zookeeper://{address},{address}/located")));
+    assert_eq!(store.info().location, Some(format!("zookeeper://{address},{address}/located")));
 }
 
 #[tokio::test]

@@ -283,7 +283,7 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
 
     {
         let store = store(&server.url()).await;
-        assert!(keep > store.ttl_range().max);
+        assert!(keep > store.info().ttl_range.max);
         for lease in [&held, &left, &dead] {
             assert!(matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. }));
         }

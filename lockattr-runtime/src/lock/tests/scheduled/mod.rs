@@ -191,7 +191,11 @@ struct Denying {
 }
 
 impl crate::store::Store for Denying {
-    crate::__forward_store!(inner: name supports offsets_windows supports_rerun_failed renew release inspect list force_release collect audit);
+    crate::__forward_store!(inner: info renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature != Feature::FinishCancelled && self.inner.supports(feature)
+    }
 
     async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
         #[allow(deprecated, reason = "its successor, `try_update`, needs Rust 1.95")]

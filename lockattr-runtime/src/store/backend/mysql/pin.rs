@@ -11,6 +11,7 @@ use crate::store::dispatch::Priority;
 
 impl PinStore for MySqlStore {
     type Connection = MySqlConnection;
+    const NAME: &'static str = "mysql";
 
     async fn pin_leases_if_all_held(
         &self,

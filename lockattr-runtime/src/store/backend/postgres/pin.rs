@@ -12,6 +12,7 @@ use crate::store::support::sql::SqlDriver as _;
 
 impl PinStore for PostgresStore {
     type Connection = PgConnection;
+    const NAME: &'static str = "postgres";
 
     async fn pin_leases_if_all_held(
         &self,

@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::round::DynStore;
 use crate::error::StoreError;
 use crate::lease::Lease;
 use crate::rt::future::BoxFuture;
-use crate::store::contract::{Occasion, ServerMonitor};
+use crate::store::contract::{Occasion, ServerMonitor, StoreInfo};
 use crate::time::Moment;
 
 #[derive(Debug)]
 struct NodeMonitors(Vec<Arc<dyn ServerMonitor>>);
 
-pub(super) fn of_nodes(nodes: &[DynStore]) -> Option<Arc<dyn ServerMonitor>> {
-    let monitors: Vec<_> = nodes.iter().filter_map(|node| node.takeover_info().monitor).collect();
+pub(super) fn of_nodes(nodes: &[StoreInfo]) -> Option<Arc<dyn ServerMonitor>> {
+    let monitors: Vec<_> = nodes.iter().filter_map(|node| node.takeover.monitor.clone()).collect();
     (!monitors.is_empty()).then(|| Arc::new(NodeMonitors(monitors)) as _)
 }
 

@@ -28,6 +28,7 @@ const PIN_PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl PinStore for SqliteStore {
     type Connection = SqliteConnection;
+    const NAME: &'static str = "sqlite";
 
     async fn pin_leases_if_all_held(
         &self,

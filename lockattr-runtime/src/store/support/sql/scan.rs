@@ -6,15 +6,13 @@ use std::time::Duration;
 
 use super::{Dialect, RecordRow, SqlStore, StoreResult};
 use crate::lease::Record;
+use crate::store::ListRequest;
 use crate::store::adapter::collector::{Candidates, Collectable};
 
 impl<D: Dialect> SqlStore<D> {
     pub(super) async fn list_records(
         &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        recent: Option<Duration>,
+        ListRequest { prefix, after, limit, recent_runs: recent }: ListRequest<'_>,
     ) -> StoreResult<Vec<Record>> {
         // The server only preselects recent runs, so a small `limit` must not cause a request per rejected row.
         let page_size = if recent.is_some() { limit.max(1000) } else { limit };

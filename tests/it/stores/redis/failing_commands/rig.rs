@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use lockattr::Moment;
 use lockattr::lease::{Acquired, AcquiredMany, Record, RecordState, Released, Renewed, Waiting};
 use lockattr::store::{RedisStore, Store, StoreError, Wake, Watch};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::cases::{Case, Request};
 use super::proxy;

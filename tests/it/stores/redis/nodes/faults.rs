@@ -7,6 +7,8 @@ use std::task::Poll;
 
 use lockattr::lease::FencingToken;
 use lockattr::store::StoreError;
+use lockattr::store::custom::ListRequest;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::*;
 use crate::forked::{poll_once, run_in_fork};
@@ -28,9 +30,10 @@ fn clients(hosts: &[TcpListener]) -> impl Iterator<Item = Client> {
 async fn a_caller_that_is_not_polled_blocks_no_other() {
     let cluster = Cluster::start(1, false).unwrap();
     let store = RedisStore::connect(&cluster.url()).await.unwrap();
-    let mut unpolled = pin!(store.list("", None, 1));
+    let mut unpolled = pin!(store.list(ListRequest::new("", None, 1)));
     assert!(poll_fn(|cx| Poll::Ready(unpolled.as_mut().poll(cx).is_pending())).await);
-    let listed = tokio::time::timeout(STEP_TIMEOUT / 6, store.clone().list("", None, 1)).await;
+    let listed =
+        tokio::time::timeout(STEP_TIMEOUT / 6, store.clone().list(ListRequest::new("", None, 1))).await;
     assert_eq!(listed.expect("it waits for the other caller").unwrap(), []);
 }
 
@@ -53,7 +56,7 @@ async fn the_slot_map_of_a_partitioned_node_is_ignored() {
         acquire_new_key(&store, tag).await;
     }
     // The record on the partitioned node is no longer listed.
-    let listed = eventually(async || store.list("lockattr:", None, 9).await).await;
+    let listed = eventually(async || store.list(ListRequest::new("lockattr:", None, 9)).await).await;
     assert_eq!(listed.len(), 2, "{listed:?}");
 }
 
@@ -101,7 +104,7 @@ async fn requests_in_a_forked_child_fail_at_once() {
         let force = |tag| fails_as_forked(store.force_release(tag, FencingToken::new(1)));
         // The store has no connection to the second node yet.
         let all = [
-            fails_as_forked(store.list("", None, 1)),
+            fails_as_forked(store.list(ListRequest::new("", None, 1))),
             fails_as_forked(store.audit()),
             force(HASH_TAGS[0]),
             force(HASH_TAGS[1]),

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use lockattr::Locker;
 use lockattr::lease::{Acquired, AcquiredMany, Released, Renewed};
 use lockattr::redis::Client;
+use lockattr::store::custom::ListRequest;
 use lockattr::store::{Feature, Level, RedisOptions, RedisStore, Store, Wake};
 use tokio::task::JoinSet;
 
@@ -80,7 +81,7 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let leases: Vec<_> = (0..30).map(|n| lease(&format!("job:{n:02}"))).collect();
     assert!(matches!(store.acquire_many(&leases).await, Ok(AcquiredMany::Granted { .. })));
     assert!(matches!(other.acquire(&lease("job:07")).await, Ok(Acquired::Taken { .. })));
-    let listed = other.list("lockattr:job:", None, 100).await.unwrap();
+    let listed = other.list(ListRequest::new("lockattr:job:", None, 100)).await.unwrap();
     assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
     let mut watch = other.watch().unwrap();
     wait_for_wake(&mut watch, &Wake::Missed).await;

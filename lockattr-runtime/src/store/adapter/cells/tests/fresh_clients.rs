@@ -4,7 +4,7 @@ use super::mock_cells::Timing;
 use super::*;
 use crate::lease::random_uuid;
 use crate::store::adapter::cells::format;
-use crate::store::{Cells as _, Change};
+use crate::store::{Cells as _, Change, ListRequest};
 
 const DAY: u64 = 24 * 60 * 60;
 
@@ -76,7 +76,11 @@ async fn a_crashed_holders_permit_expires_while_another_holder_renews() {
                 assert_eq!(fresh().renew(&live).await.unwrap(), Renewed::Renewed { remaining: TTL });
             }
             assert!(expected.contains(&waited), "{waited} s with a delay of {delay} s");
-            assert_eq!(fresh().list("", None, 10).await.unwrap().len(), 1, "the timer is listed");
+            assert_eq!(
+                fresh().list(ListRequest::new("", None, 10)).await.unwrap().len(),
+                1,
+                "the timer is listed"
+            );
             time.advance(DAY);
             assert_eq!(fresh().collect(SECOND, 10).await.unwrap(), 2, "the record and its timer");
         }

@@ -16,8 +16,8 @@ use std::time::Duration;
 use self::mock_cells::MockCells;
 use super::CellStore;
 use crate::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renewed};
-use crate::store::Store;
 use crate::store::rules::clock::Clock;
+use crate::store::{ListRequest, Store};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -296,7 +296,7 @@ async fn list_skips_unreadable_records() {
     let store = time.process(&cells, 100, 0);
     cells.put("foreign", b"something else");
     expect_grant(&store, &lease()).await;
-    let listed = store.list("", None, 10).await.unwrap();
+    let listed = store.list(ListRequest::new("", None, 10)).await.unwrap();
     assert!(matches!(&listed[..], [record] if &*record.key == "k"), "{listed:?}");
     assert!(store.inspect("foreign").await.is_err());
 }

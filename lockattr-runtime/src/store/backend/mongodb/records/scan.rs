@@ -8,6 +8,7 @@ use mongodb::options::ReadConcern;
 
 use crate::error::StoreError;
 use crate::lease::Record;
+use crate::store::ListRequest;
 use crate::store::adapter::collector::{Candidates, Collectable};
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::{MongoDbStore, error, queries};
@@ -18,10 +19,7 @@ const RECORDS_PER_RANGE: usize = 2000;
 impl MongoDbStore {
     pub(in crate::store::backend::mongodb) async fn list_records(
         &self,
-        prefix: &str,
-        after: Option<&str>,
-        limit: usize,
-        recent: Option<Duration>,
+        ListRequest { prefix, after, limit, recent_runs: recent }: ListRequest<'_>,
     ) -> Result<Vec<Record>, StoreError> {
         // The server only preselects recent runs, so a small `limit` must not cause a request per rejected document.
         let page_size = if recent.is_some() { limit.max(1000) } else { limit };

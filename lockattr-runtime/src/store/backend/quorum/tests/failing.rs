@@ -2,6 +2,7 @@
 
 use super::lease as another;
 use super::*;
+use crate::store::StoreExt as _;
 
 #[tokio::test(start_paused = true)]
 async fn all_operations_survive_any_fault_of_a_minority() {
@@ -22,7 +23,7 @@ async fn all_operations_survive_any_fault_of_a_minority() {
         assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })), "{fault:?}");
         let record = quorum.inspect("k").await.unwrap().expect("it is held");
         assert!(matches!(record.state, RecordState::Held { .. }), "{fault:?}");
-        assert_eq!(quorum.list("", None, 9).await.unwrap().len(), 1, "{fault:?}");
+        assert_eq!(quorum.list(ListRequest::new("", None, 9)).await.unwrap().len(), 1, "{fault:?}");
         assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released, "{fault:?}");
         let next = another("k");
         let token = expect_grant(&quorum, &next).await;

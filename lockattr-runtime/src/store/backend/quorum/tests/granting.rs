@@ -5,6 +5,7 @@ use std::pin::pin;
 use super::*;
 use crate::lease::Remark;
 use crate::rt::abandoned;
+use crate::store::StoreExt as _;
 
 #[tokio::test(start_paused = true)]
 async fn all_nodes_hold_the_lease_with_one_token_until_it_is_released() {
@@ -123,7 +124,7 @@ async fn list_returns_only_keys_held_on_a_majority() {
     fixture.inject_fault(&[1, 3], Fault::Refuse);
     let mut after = None;
     for wanted in [vec!["k0", "k1", "k2"], vec!["k3", "k4", "k5"], vec!["k6"]] {
-        let page = quorum.list("k", after.as_deref(), 3).await.unwrap();
+        let page = quorum.list(ListRequest::new("k", after.as_deref(), 3)).await.unwrap();
         let keys: Vec<_> = page.iter().map(|record| &*record.key).collect();
         assert_eq!(keys, wanted);
         after = keys.last().map(ToString::to_string);
@@ -149,9 +150,13 @@ async fn an_abandoned_acquisition_is_rolled_back_without_writing_its_token() {
 #[tokio::test]
 async fn a_quorum_finishes_cancelled_requests_only_if_all_its_nodes_do() {
     let two_nodes = || QuorumOptions::new().store(MemoryStore::new()).store(MemoryStore::new());
-    assert!(two_nodes().store(MemoryStore::new()).open().unwrap().finishes_cancelled_requests());
+    assert!(two_nodes().store(MemoryStore::new()).open().unwrap().supports(Feature::FinishCancelled));
     assert!(
-        !two_nodes().store(FaultStore::new(MemoryStore::new())).open().unwrap().finishes_cancelled_requests()
+        !two_nodes()
+            .store(FaultStore::new(MemoryStore::new()))
+            .open()
+            .unwrap()
+            .supports(Feature::FinishCancelled)
     );
 }
 

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::read_records;
 use crate::error::StoreError;
@@ -14,7 +13,7 @@ use crate::store::backend::redis::connection::StoreConnection;
 use crate::store::backend::redis::connection::transport::info::ServerInfo;
 use crate::store::backend::redis::connection::transport::node::Node;
 use crate::store::backend::redis::connection::transport::request;
-use crate::store::contract::Usage;
+use crate::store::contract::{ListRequest, Usage};
 
 /// How many keys one request covers.
 const KEYS_PER_REQUEST: usize = 512;
@@ -25,10 +24,7 @@ pub(super) const START_CURSOR: &[u8] = b"0";
 /// order.
 pub(crate) async fn list_records(
     connection: &Arc<StoreConnection>,
-    prefix: &str,
-    after: Option<&str>,
-    limit: usize,
-    recent: Option<Duration>,
+    ListRequest { prefix, after, limit, recent_runs: recent }: ListRequest<'_>,
 ) -> Result<Vec<Record>, StoreError> {
     let (mut records, mut keys) = (BTreeMap::<Arc<str>, Record>::new(), Vec::new());
     for (node, _) in connection.primaries_with_replica_counts().await? {
