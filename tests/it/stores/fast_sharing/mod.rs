@@ -238,7 +238,7 @@ async fn redis() {
     let delayed = RedisStore::connect(&format!("redis://{address}")).await.unwrap();
     let direct = RedisStore::connect(&server.url()).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
-    clients.check_conditions().await;
+    Box::pin(clients.check_conditions()).await;
     clients.check_combined_edits().await;
     clients.a_minimum_hold_stops_a_renewal().await;
     for seed in 0..SEEDS {
@@ -259,7 +259,7 @@ async fn postgres() {
     let delayed = PostgresStore::connect(&url).await.unwrap();
     let direct = PostgresStore::connect(&server.url()).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
-    clients.check_conditions().await;
+    Box::pin(clients.check_conditions()).await;
     clients.check_combined_edits().await;
     for seed in 0..SEEDS {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
