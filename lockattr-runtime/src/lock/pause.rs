@@ -6,7 +6,7 @@ use super::admin::check_key;
 use super::locker::Locker;
 use crate::error::{LockError, Locked, PAUSE_FEATURE_NAME, Step};
 use crate::lease::Paused;
-use crate::store::{AdminAction, Administered};
+use crate::store::contract::{AdminAction, Administered};
 
 const MAX_PAUSE: Duration = Duration::from_secs(366 * 24 * 3600);
 

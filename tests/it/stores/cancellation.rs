@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, AcquiredMany, Lease, Released};
+use lockattr::store::custom::StoreInfo;
 use lockattr::store::{EtcdStore, Feature, RedisStore, SqliteStore, Store, StoreError};
 use lockattr::{LockBuilder, Locker};
 use tokio::sync::Notify;
@@ -47,7 +48,14 @@ impl Requests {
 struct ObservedStore<S>(S, Arc<Requests>);
 
 impl<S: Store> Store for ObservedStore<S> {
-    lockattr::__forward_store!(0: info watch renew inspect list collect audit administer);
+    lockattr::__forward_store!(0: watch renew inspect list collect audit administer);
+
+    /// The check for a grace period would come before the request that this observes.
+    fn info(&self) -> StoreInfo {
+        let mut info = self.0.info();
+        info.takeover.monitor = None;
+        info
+    }
 
     fn supports(&self, feature: Feature) -> bool {
         feature != Feature::Waitlist && self.0.supports(feature)

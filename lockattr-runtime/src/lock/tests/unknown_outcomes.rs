@@ -63,7 +63,11 @@ async fn a_refused_key_does_not_hide_the_grant_of_the_one_before_it() {
 struct OneByOne(FaultStore<MemoryStore>);
 
 impl Store for OneByOne {
-    crate::__forward_store!(0: info supports acquire renew release inspect list collect audit administer);
+    crate::__forward_store!(0: info acquire renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature == Feature::FinishCancelled || self.0.supports(feature)
+    }
 }
 
 #[tokio::test(start_paused = true)]

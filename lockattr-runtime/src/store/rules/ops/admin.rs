@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::group_ops::ForceReleaseMember;
 use super::{ForceRelease, Pause, Reopen, Rule, WatchEvent};
 use crate::error::StoreError;
-use crate::store::contract::{AdminAction, Administered};
+use crate::lease::{AdminAction, Administered};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::record_data::RecordData;
 

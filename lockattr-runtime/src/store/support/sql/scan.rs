@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::{Dialect, RecordRow, SqlStore, StoreResult};
 use crate::lease::Record;
-use crate::store::ListRequest;
 use crate::store::adapter::collector::{Candidates, Collectable};
+use crate::store::contract::ListRequest;
 
 impl<D: Dialect> SqlStore<D> {
     pub(super) async fn list_records(

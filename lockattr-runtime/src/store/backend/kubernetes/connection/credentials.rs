@@ -13,7 +13,7 @@ use kube_client::Config;
 use kube_client::config::{AuthInfo, ExecConfig, ExecInteractiveMode};
 
 use crate::error::StoreError;
-use crate::store::backend::kubernetes::yaml;
+use crate::store::backend::kubernetes::url::yaml;
 
 /// How many seconds before their expiry credentials are refreshed.
 const REFRESH_MARGIN_SECS: i64 = 60;

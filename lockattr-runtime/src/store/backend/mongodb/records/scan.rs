@@ -8,10 +8,10 @@ use mongodb::options::ReadConcern;
 
 use crate::error::StoreError;
 use crate::lease::Record;
-use crate::store::ListRequest;
 use crate::store::adapter::collector::{Candidates, Collectable};
 use crate::store::backend::mongodb::codec::LockDocument;
 use crate::store::backend::mongodb::{MongoDbStore, error, queries};
+use crate::store::contract::ListRequest;
 
 /// Documents are stored in the order of their insertion, so each one of a range may need its own read from disk.
 const RECORDS_PER_RANGE: usize = 2000;

@@ -7,7 +7,7 @@ use serde_saphyr::{DuplicateKeyPolicy, Error, Options};
 const MAX_DEPTH: usize = 32;
 
 /// Limits the depth, and allows duplicate keys, as kubectl does. The driver's types still reject a repeated field.
-pub(super) fn options() -> Options {
+pub(crate) fn options() -> Options {
     serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         budget: serde_saphyr::budget! { max_depth: MAX_DEPTH },

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::lease::{FencingToken, Forced, Paused, Reopened};
+use super::{FencingToken, Forced, Paused, Reopened};
 
-/// What [`Store::administer`](super::Store::administer) does to a key.
+/// What [`Store::administer`](crate::store::Store::administer) does to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AdminAction {
