@@ -21,17 +21,17 @@ pub enum Verb {
     Release,
     /// `inspect` and `waiters`.
     Inspect,
-    /// `list` and `list_with_recent_runs`.
+    /// `list`.
     List,
-    /// `force_release` and `force_release_holder`.
+    /// `administer`, for either kind of forced release.
     ForceRelease,
     /// `collect`.
     Collect,
     /// `audit`.
     Audit,
-    /// `reopen`.
+    /// `administer`, to reopen a window.
     Reopen,
-    /// `pause`, which also resumes.
+    /// `administer`, to pause or resume.
     Pause,
 }
 
