@@ -13,7 +13,7 @@ use crate::{Bank, Error, Outcome, account};
 /// # Errors
 ///
 /// When the database or the lock fails.
-#[distributed_lock(keys = ["account:{from}", "account:{to}"], wait = 60, lease = lease, locker = bank.locker)]
+#[distributed_lock(keys = ["account:{from}", "account:{to}"], wait = 60, held = lease, locker = bank.locker)]
 pub async fn transfer(bank: &Bank, from: i64, to: i64, cents: i64) -> Result<Outcome, Error> {
     if from == to {
         return Ok(Outcome::SameAccount);
