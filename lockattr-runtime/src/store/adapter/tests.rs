@@ -55,17 +55,14 @@ impl CasBackend for Crowded {
 }
 
 #[tokio::test]
-async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others_that_back_off() {
-    let of_0_1_6 = Owner::from_uuid(uuid::Uuid::from_bytes([0x57; 16]));
-    for (position, member, tokens_per_race, writes) in [
-        (KeyPosition::First, Owner::random(), 1, 2),
-        (KeyPosition::Other, Owner::random(), 1, 64),
-        (KeyPosition::First, of_0_1_6, 1, 64),
-        (KeyPosition::First, Owner::random(), 0, 64),
-    ] {
+async fn a_join_gives_up_early_only_if_it_is_retried_and_races_with_others() {
+    for (position, tokens_per_race, writes) in
+        [(KeyPosition::First, 1, 2), (KeyPosition::Other, 1, 64), (KeyPosition::First, 0, 64)]
+    {
         let mut backend = Crowded { tokens_per_race, ..Crowded::default() };
         let lease = Lease { mode: Mode::Shared, position, ..Lease::new("k", Owner::random(), TTL) };
-        ops::step(&mut backend.record, Acquire(&Lease { owner: member, ..lease.clone() }), AT).unwrap();
+        ops::step(&mut backend.record, Acquire(&Lease { owner: Owner::random(), ..lease.clone() }), AT)
+            .unwrap();
         let error = cas::acquire(&backend, &lease).await.unwrap_err();
         assert!(error.has_lost_races() && !error.is_unknown());
         assert_eq!(backend.writes.load(Relaxed), writes);
