@@ -228,7 +228,7 @@ finds!(a_rejected_release_of_an_expired_lease_is_found: RejectsExpiredRelease, r
 finds!(a_lease_that_cannot_be_forced_is_found: CannotForceExpired, operators::an_expired_lease_can_be_forced, [
     "violates a rule: an expired lease can be forced",
     "administer (\"expired\", ForceRelease(FencingToken(",
-    "→ Changed",
+    "→ Some(Forced(Changed))",
 ]);
 finds!(
     a_wrong_response_to_an_overtaken_owner_is_found:
