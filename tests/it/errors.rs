@@ -6,6 +6,7 @@ use std::time::Duration;
 use lockattr::lease::{Lease, Owner};
 use lockattr::store::{MySqlOptions, PostgresOptions, RedisOptions, SqliteStore, Store};
 use lockattr::{LockError, Locker, redis, sqlx};
+use lockattr_runtime::store::StoreExt as _;
 
 use crate::support::run;
 
@@ -23,7 +24,7 @@ fn assert_no_repeated_cause(text: &str) {
 /// Asserts that acquiring fails on an unreachable store, with an error that contains `why` and repeats nothing.
 async fn assert_unreachable_error(store: impl Store + Clone, why: &str) {
     let lease = Lease::new("lockattr:job", Owner::random(), Duration::from_secs(60));
-    let error = store.acquire(&lease).await.expect_err("there is no server");
+    let error = store.acquire_one(&lease).await.expect_err("there is no server");
     assert!(!error.is_unknown(), "{error:?}");
     let text = format_with_causes(error);
     assert_no_repeated_cause(&text);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use lockattr::lease::RecordState;
-use lockattr::store::custom::{Feature, Lease, Released, Store};
+use lockattr::store::custom::{Feature, ReleaseRequest, Released, Store};
 use lockattr::store::{Fault, FaultStore, MemoryStore, SqliteStore, StoreError, Verb};
 use lockattr::{Locker, SimMachine};
 
@@ -203,7 +203,7 @@ impl Store for ExitingStore {
         feature != Feature::FinishCancelled && self.0.supports(feature)
     }
 
-    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, _: &ReleaseRequest) -> Result<Released, StoreError> {
         tokio::task::yield_now().await;
         std::process::exit(0)
     }

@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
-use lockattr::store::custom::{ListRequest, StoreInfo};
+use lockattr::store::custom::{AcquireRequest, ListRequest, ReleaseRequest, StoreInfo};
 use lockattr::store::{Feature, Store, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 
 type Join = (Arc<str>, FencingToken);
 
@@ -131,12 +132,14 @@ impl<S: Store> Store for BrokenStore<S> {
         info
     }
 
-    // Several keys are acquired one by one, with the trait's default method, so that a fault can hit each.
+    // Several keys are acquired one by one, so that a fault can hit each.
     fn supports(&self, feature: Feature) -> bool {
-        !matches!(feature, Feature::AtomicMany | Feature::Waitlist) && self.inner.supports(feature)
+        !matches!(feature, Feature::ManyKeys | Feature::AtomicMany | Feature::Waitlist)
+            && self.inner.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
         if self.fault == Fault::Refuses && self.requests.fetch_add(1, Ordering::Relaxed) % 40 > 30 {
             return Err(StoreError::refused("the store is broken"));
         }
@@ -149,18 +152,18 @@ impl<S: Store> Store for BrokenStore<S> {
             return Ok(Acquired::granted(FencingToken::new(token.get() + 1), lease.ttl));
         }
 
-        Ok(match self.inner.acquire(&self.altered_lease(lease)).await? {
+        Ok(match self.inner.acquire_one(&self.altered_lease(lease)).await? {
             Acquired::Taken { .. } if self.grants_despite_holder(lease).await? => {
                 let token =
                     self.inner.inspect(&lease.key).await?.map_or(FencingToken::new(1), |record| record.token);
-                Acquired::Granted { token, remaining: lease.ttl }
+                Acquired::granted(token, lease.ttl)
             }
-            Acquired::Granted { token, remaining } if self.should_inject(Fault::TokensGoBack, 4) => {
-                Acquired::Granted { token: FencingToken::new(token.get() - 60_000_000), remaining }
+            Acquired::Granted { token, remaining, .. } if self.should_inject(Fault::TokensGoBack, 4) => {
+                Acquired::granted(FencingToken::new(token.get() - 60_000_000), remaining)
             }
-            Acquired::Granted { token, remaining } => {
+            Acquired::Granted { token, remaining, .. } => {
                 self.swap_last_join(drops_followers.then(|| (Arc::clone(&lease.key), token)));
-                Acquired::Granted { token, remaining: self.reported_remaining(remaining) }
+                Acquired::granted(token, self.reported_remaining(remaining))
             }
             response => response,
         })
@@ -179,7 +182,8 @@ impl<S: Store> Store for BrokenStore<S> {
         })
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let (lease, keep) = (request.lease()?, request.keep);
         if self.should_inject(Fault::ForgetsReleases, 20) {
             // Act as if something still renewed the lease.
             let mut longer = lease.clone();
@@ -189,7 +193,7 @@ impl<S: Store> Store for BrokenStore<S> {
         }
         let mut lease = lease.clone();
         lease.is_unused &= self.fault != Fault::NeverReopens;
-        self.inner.release(&lease, keep.filter(|_| self.fault != Fault::IgnoresMinHold)).await
+        self.inner.release_one(&lease, keep.filter(|_| self.fault != Fault::IgnoresMinHold)).await
     }
 
     async fn list(&self, request: ListRequest<'_>) -> Result<Vec<Record>, StoreError> {

@@ -7,6 +7,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use lockattr::lease::{Holder, Lease, Owner};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest};
 use lockattr::store::{RedisStore, Store};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -240,12 +241,12 @@ async fn wait_for_predecessor(server: &Server, store: impl Store) -> String {
         user.command("sh").args(["-c", script]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lease = Lease::new("app:k", Owner::random(), Duration::from_secs(60));
     lease.holder = Holder::new(rustix::system::uname().nodename().to_string_lossy(), run.id(), "").into();
-    store.acquire(&lease).await.unwrap();
+    store.acquire(&AcquireRequest::new([lease.clone()])).await.unwrap();
     // Redis counts in milliseconds.
     tokio::time::sleep(Duration::from_millis(50)).await;
     drop(run.stdin.take());
     let line = wait_for_stderr_line(&mut run, "waiting");
-    store.release(&lease, None).await.unwrap();
+    store.release(&ReleaseRequest::new([lease.clone()], None)).await.unwrap();
     assert_eq!(exit_code(run.wait().unwrap()), 0);
     assert!(line.contains(&format!("process {}", lease.holder.pid)), "{line}");
     line

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::operation_log::OperationLog;
-use crate::lease::{Acquired, AcquiredMany, Lease, Record, Released, Renewed, Waiting};
+use crate::lease::{Acquired, Lease, Record, Released, Renewed};
 use crate::store::contract::erased::{ErasedStore, erase};
-use crate::store::contract::{AdminAction, Administered, ListRequest, StoreInfo};
+use crate::store::contract::{
+    AcquireRequest, AdminAction, Administered, ListRequest, ReleaseRequest, StoreInfo,
+};
 use crate::store::{Store, StoreError};
 
 /// A type-erased store.
@@ -44,15 +46,10 @@ impl fmt::Debug for AnyStore {
 impl Store for AnyStore {
     crate::__forward_store!(0: supports waitlist watch audit waiters close_idle_connections estimate_usage);
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let response = self.0.acquire(lease).await;
-        self.1.record("acquire", std::slice::from_ref(lease), &(), &response);
-        response
-    }
-
-    async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        let response = self.0.join(lease, waiting).await;
-        self.1.record("join", std::slice::from_ref(lease), &(), &response);
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let response = self.0.acquire(request.clone()).await;
+        let verb = if request.waiting.is_some() { "join" } else { "acquire" };
+        self.1.record(verb, &request.leases, &(), &response);
         response
     }
 
@@ -69,25 +66,9 @@ impl Store for AnyStore {
         response
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let response = self.0.release(lease, keep).await;
-        self.1.record("release", std::slice::from_ref(lease), &MinHoldArg(keep), &response);
-        response
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let response = self.0.acquire_many(leases).await;
-        self.1.record("acquire all of", leases, &(), &response);
-        response
-    }
-
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        let response = self.0.release_many(leases, keep).await;
-        self.1.record("release all of", leases, &MinHoldArg(keep), &response);
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let response = self.0.release(request.clone()).await;
+        self.1.record("release", &request.leases, &MinHoldArg(request.keep), &response);
         response
     }
 

@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use super::bench::{Bench, eventually, is_held, must_acquire, rival};
 use crate::lease::{Lease, Owner, RecordState};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 /// Polls `work` at most `times` times, and then drops it.
 pub(super) async fn poll_at_most<T>(work: impl Future<Output = T>, times: usize) -> Option<T> {
@@ -42,9 +42,9 @@ pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(be
     let store = &*bench.store;
     for_each_poll_limit(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
-        let ended = poll_at_most(store.acquire(&lease), polls).await.map(|response| response.unwrap());
+        let ended = poll_at_most(store.acquire_one(&lease), polls).await.map(|response| response.unwrap());
         eventually("all keys to be released", async || {
-            store.release(&lease, None).await.unwrap();
+            store.release_one(&lease, None).await.unwrap();
             (!is_held(store, &lease.key).await).then_some(())
         })
         .await;
@@ -80,8 +80,9 @@ pub(super) async fn a_release_dropped_anywhere_can_be_repeated<S: Store>(bench: 
     for_each_poll_limit(async |polls| {
         let lease = bench.lease(&format!("dropped{polls}"));
         must_acquire(store, &lease).await;
-        let ended = poll_at_most(store.release(&lease, None), polls).await.map(|response| response.unwrap());
-        store.release(&lease, None).await.unwrap();
+        let ended =
+            poll_at_most(store.release_one(&lease, None), polls).await.map(|response| response.unwrap());
+        store.release_one(&lease, None).await.unwrap();
         let record = store.inspect(&lease.key).await.unwrap();
         assert!(record.is_none_or(|record| record.state == RecordState::Free));
         must_acquire(store, &rival(&lease)).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::lease::{Acquired, Owner, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
 
 const PREFIX_VAR: &str = "LOCKATTR_CONFORMANCE_PREFIX";
@@ -52,7 +52,7 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
         // Allow for drift between this clock and the store's.
         let validity = lease.ttl * 49 / 50;
         let mut end = now() + validity;
-        let response = store.acquire(&lease).await;
+        let response = store.acquire_one(&lease).await;
         let received = now();
         // A grant that arrives after its lease may have expired is of no use.
         if let Ok(Acquired::Granted { token, .. }) = response
@@ -79,7 +79,7 @@ pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
             }
             tokio::time::sleep(POLL_INTERVAL / 10).await;
             write(format!("left {token} {}\n", now().as_nanos()));
-            store.release(&lease, None).await.ok();
+            store.release_one(&lease, None).await.ok();
         }
         let jitter = u32::from(Owner::random().as_uuid().as_bytes()[0] % 16);
         tokio::time::sleep(Duration::from_millis(1) * jitter).await;

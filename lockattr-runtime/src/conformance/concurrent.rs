@@ -9,7 +9,7 @@ use super::bench::{Bench, rival};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, RecordState, Released, Renewed};
 use crate::markers::OVERLOADED;
-use crate::store::{Feature, Store};
+use crate::store::{Feature, Store, StoreExt as _};
 
 pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench: &Bench<S>) {
     let mut tasks = JoinSet::new();
@@ -41,12 +41,12 @@ async fn sent<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -
 
 async fn use_once<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     let other = rival(lease);
-    let Acquired::Granted { token, .. } = sent(|| store.acquire(lease)).await else {
+    let Acquired::Granted { token, .. } = sent(|| store.acquire_one(lease)).await else {
         panic!("a free key is busy")
     };
-    assert!(matches!(sent(|| store.acquire(&other)).await, Acquired::Taken { .. }));
+    assert!(matches!(sent(|| store.acquire_one(&other)).await, Acquired::Taken { .. }));
     assert_eq!(sent(|| store.renew(&other)).await, Renewed::Lost);
-    assert_ne!(sent(|| store.release(&other, None)).await, Released::Released);
+    assert_ne!(sent(|| store.release_one(&other, None)).await, Released::Released);
     assert!(matches!(sent(|| store.renew(lease)).await, Renewed::Renewed { .. }));
 
     let record = sent(|| store.inspect(&lease.key)).await.unwrap();
@@ -55,7 +55,7 @@ async fn use_once<S: Store>(store: &S, lease: &Lease) -> FencingToken {
     assert_eq!(holder.to_string(), lease.holder.to_string());
     assert!(remaining.abs_diff(lease.ttl) < Duration::from_secs(50), "{remaining:?} of {:?}", lease.ttl);
 
-    assert_eq!(sent(|| store.release(lease, None)).await, Released::Released);
+    assert_eq!(sent(|| store.release_one(lease, None)).await, Released::Released);
     let state = sent(|| store.inspect(&lease.key)).await.map(|record| record.state);
     assert!(!matches!(state, Some(RecordState::Held { .. })));
     token

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use super::bench::{Bench, POLL_INTERVAL, acquire_with_retries, must_acquire, release_with_retries};
 use super::child;
 use crate::lease::Lease;
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 const TASKS: usize = 8;
 const GRANTS: usize = 15;
@@ -26,7 +26,7 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
                 tokens.lock().unwrap().push(token);
                 tokio::time::sleep(POLL_INTERVAL / 20).await;
                 inside.fetch_sub(1, Ordering::SeqCst);
-                store.release(&lease, None).await.unwrap();
+                store.release_one(&lease, None).await.unwrap();
                 tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::store::{Fault, FaultStore, Store, Verb};
+use crate::store::{Fault, FaultStore, Store, StoreExt as _, Verb};
 
 const DELAY: Duration = Duration::from_millis(300);
 
@@ -23,8 +23,8 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     let lease = Lease { ttl: lease.ttl / 2, ..lease };
     let token = must_acquire(store, &lease).await;
     let longer = Lease { ttl: lease.ttl * 2, ..lease.clone() };
-    match store.acquire(&longer).await.unwrap() {
-        Acquired::Granted { token: again, remaining } => {
+    match store.acquire_one(&longer).await.unwrap() {
+        Acquired::Granted { token: again, remaining, .. } => {
             assert_eq!(again, token);
             assert!(remaining <= lease.ttl, "a duplicate request extended the lease to {remaining:?}");
         }
@@ -33,7 +33,7 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     assert!(assert_busy(store, &rival(&lease)).await <= lease.ttl);
     tokio::time::sleep(DELAY).await;
     // A caller whose first response was lost measures the remaining time from its second request.
-    let Acquired::Granted { remaining, .. } = store.acquire(&lease).await.unwrap() else {
+    let Acquired::Granted { remaining, .. } = store.acquire_one(&lease).await.unwrap() else {
         panic!("the lease should still be live")
     };
     assert!(
@@ -46,9 +46,9 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
 pub(super) async fn a_released_attempt_does_not_come_back<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("finished");
     must_acquire(&*bench.store, &lease).await;
-    bench.store.release(&lease, None).await.unwrap();
+    bench.store.release_one(&lease, None).await.unwrap();
     for _ in 0..3 {
-        assert_eq!(bench.store.acquire(&lease).await.unwrap(), Acquired::Spent);
+        assert_eq!(bench.store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
     }
     assert!(!is_held(&*bench.store, &lease.key).await);
 }
@@ -57,7 +57,7 @@ pub(super) async fn a_lost_answer_is_found_again<S: Store>(bench: &Bench<S>) {
     let store = fault_store(bench).await;
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     let lease = bench.lease("lost");
-    assert!(store.acquire(&lease).await.is_err_and(|error| error.is_unknown()));
+    assert!(store.acquire_one(&lease).await.is_err_and(|error| error.is_unknown()));
     let first = bench
         .store
         .inspect(&lease.key)
@@ -68,8 +68,8 @@ pub(super) async fn a_lost_answer_is_found_again<S: Store>(bench: &Bench<S>) {
     assert_eq!(must_acquire(&store, &lease).await, first);
 
     store.faults().once(Verb::Release, Fault::LoseAnswer);
-    assert!(store.release(&lease, None).await.is_err());
-    assert_ne!(store.release(&lease, None).await.unwrap(), Released::Released);
+    assert!(store.release_one(&lease, None).await.is_err());
+    assert_ne!(store.release_one(&lease, None).await.unwrap(), Released::Released);
     must_acquire(&store, &rival(&lease)).await;
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn a_late_acquire_of_a_finished_attempt_is_refused<S: Store>(be
     store.faults().once(Verb::Acquire, Fault::Repeat(DELAY));
     let lease = bench.lease("undead");
     must_acquire(&store, &lease).await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     wait_for_duplicates().await;
     assert!(!is_held(&*bench.store, &lease.key).await, "a late duplicate revived the lease");
 }
@@ -89,7 +89,7 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("undead");
     must_acquire(&store, &lease).await;
     store.renew(&lease).await.unwrap();
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     wait_for_duplicates().await;
     assert!(!is_held(&*bench.store, &lease.key).await);
 
@@ -98,11 +98,11 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
     store.faults().once(Verb::Renew, Fault::Repeat(DELAY));
     must_acquire(&store, &first).await;
     store.renew(&first).await.unwrap();
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     let sent = std::time::Instant::now();
     must_acquire(&store, &second).await;
     wait_for_duplicates().await;
-    match bench.store.acquire(&rival(&second)).await.unwrap() {
+    match bench.store.acquire_one(&rival(&second)).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= second.ttl, "{remaining:?}"),
         Acquired::Granted { .. } => {
             let age = sent.elapsed();
@@ -117,7 +117,7 @@ pub(super) async fn a_late_release_frees_nobody_elses_lease<S: Store>(bench: &Be
     store.faults().once(Verb::Release, Fault::Repeat(DELAY));
     let (first, second) = (bench.lease("handed"), bench.lease("handed"));
     must_acquire(&store, &first).await;
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     must_acquire(&store, &second).await;
     wait_for_duplicates().await;
     assert_busy(&*bench.store, &rival(&second)).await;

@@ -7,12 +7,12 @@ use tokio::task::JoinSet;
 
 use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Mode};
-use crate::store::{Feature, Store};
+use crate::store::{Feature, Store, StoreExt as _};
 
 pub(super) async fn a_free_key_is_granted<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("free");
     assert_eq!(bench.store.inspect(&lease.key).await.unwrap(), None);
-    match bench.store.acquire(&lease).await.unwrap() {
+    match bench.store.acquire_one(&lease).await.unwrap() {
         Acquired::Granted { remaining, .. } => {
             assert!(remaining <= lease.ttl && remaining > Duration::ZERO, "{remaining:?}");
         }
@@ -24,7 +24,7 @@ pub(super) async fn a_free_key_is_granted<S: Store>(bench: &Bench<S>) {
 pub(super) async fn a_held_key_is_refused_and_names_its_holder<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("held");
     must_acquire(&*bench.store, &lease).await;
-    match bench.store.acquire(&rival(&lease)).await.unwrap() {
+    match bench.store.acquire_one(&rival(&lease)).await.unwrap() {
         Acquired::Taken { remaining, holder, .. } => {
             assert!(remaining <= lease.ttl, "{remaining:?}");
             assert!(
@@ -50,7 +50,7 @@ pub(super) async fn another_handle_sees_the_lease<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("shared");
     must_acquire(here, &lease).await;
     assert_busy(&there, &rival(&lease)).await;
-    there.release(&lease, None).await.unwrap();
+    there.release_one(&lease, None).await.unwrap();
     must_acquire(here, &rival(&lease)).await;
 }
 
@@ -81,9 +81,9 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
         for _ in 0..8 {
             let (store, lease) = (bench.new_handle().await, rival(&lease));
             requests.spawn(async move {
-                let response = store.acquire(&lease).await;
+                let response = store.acquire_one(&lease).await;
                 if response.is_err() {
-                    store.release(&lease, None).await.unwrap();
+                    store.release_one(&lease, None).await.unwrap();
                 }
                 response
             });
@@ -94,7 +94,7 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
         assert!(grants <= 1, "{responses:?}");
         if grants == 0 {
             eventually("rejected requests to be cleaned up", async || {
-                let response = bench.store.acquire(&rival(&lease)).await;
+                let response = bench.store.acquire_one(&rival(&lease)).await;
                 matches!(response, Ok(Acquired::Granted { .. })).then_some(())
             })
             .await;
@@ -105,7 +105,7 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
 /// Retries if the store fails, as the locker does: a conflict is an error, never a grant.
 async fn acquire_retrying_errors<S: Store>(store: &S, lease: &Lease) -> Acquired {
     for _ in 0..20 {
-        match store.acquire(lease).await {
+        match store.acquire_one(lease).await {
             Ok(response) => return response,
             Err(_) => tokio::time::sleep(super::bench::POLL_INTERVAL).await,
         }
@@ -120,7 +120,8 @@ pub(super) async fn a_mode_that_is_not_supported_is_refused<S: Store>(bench: &Be
             continue;
         }
         let lease = Lease { mode, ..bench.lease("mode") };
-        let error = bench.store.acquire(&lease).await.expect_err("an unsupported request should be rejected");
+        let error =
+            bench.store.acquire_one(&lease).await.expect_err("an unsupported request should be rejected");
         assert!(!error.is_unknown());
         assert!(!is_held(&*bench.store, &lease.key).await);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, take_over, wait_until_free};
 use crate::lease::{Acquired, Lease, Released, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
 
 pub(super) async fn an_expired_lease_is_taken_over_but_not_before_its_time<S: Store>(bench: &Bench<S>) {
@@ -23,7 +23,7 @@ pub(super) async fn an_expired_attempt_is_spent<S: Store>(bench: &Bench<S>) {
     let lease = bench.short_lease("late");
     must_acquire(&*bench.store, &lease).await;
     wait_until_free(&*bench.store, &lease.key).await;
-    assert_eq!(bench.store.acquire(&lease).await.unwrap(), Acquired::Spent);
+    assert_eq!(bench.store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
     assert_eq!(bench.store.renew(&lease).await.unwrap(), Renewed::Lost);
     must_acquire(&*bench.store, &rival(&lease)).await;
 }
@@ -35,9 +35,9 @@ pub(super) async fn an_expired_holder_does_not_disturb_its_successor<S: Store>(b
     let token = take_over(store, &new).await;
     assert_eq!(store.renew(&old).await.unwrap(), Renewed::Lost);
     // The old owner never released the key, so the response is not `AlreadyReleased`.
-    assert_eq!(store.release(&old, None).await.unwrap(), Released::NotHeld);
-    assert_eq!(store.release(&old, Some(old.ttl)).await.unwrap(), Released::NotHeld);
-    assert_eq!(store.acquire(&old).await.unwrap(), Acquired::Spent);
+    assert_eq!(store.release_one(&old, None).await.unwrap(), Released::NotHeld);
+    assert_eq!(store.release_one(&old, Some(old.ttl)).await.unwrap(), Released::NotHeld);
+    assert_eq!(store.acquire_one(&old).await.unwrap(), Acquired::Spent);
     assert_busy(store, &rival(&old)).await;
     assert!(matches!(store.renew(&new).await.unwrap(), Renewed::Renewed { .. }));
     assert_eq!(must_acquire(store, &new).await, token);
@@ -56,7 +56,7 @@ pub(super) async fn a_lock_delay_keeps_an_expired_lease_out<S: Store>(bench: &Be
 pub(super) async fn a_lock_delay_does_not_hold_back_a_released_key<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("delayed");
     must_acquire(&*bench.store, &lease).await;
-    bench.store.release(&lease, None).await.unwrap();
+    bench.store.release_one(&lease, None).await.unwrap();
     must_acquire(&*bench.store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await;
 }
 

@@ -10,7 +10,7 @@ pub(super) async fn tokens_grow_over_release_expiry_and_force<S: Store>(bench: &
     let store = &*bench.store;
     let first = bench.lease("growing");
     let mut tokens = vec![must_acquire(store, &first).await];
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     let second = bench.short_lease("growing");
     tokens.push(must_acquire(store, &second).await);
     let third = bench.lease("growing");
@@ -24,7 +24,7 @@ pub(super) async fn tokens_grow_after_the_record_was_collected<S: Store>(bench: 
     let store = &*bench.store;
     let lease = bench.lease("forgotten");
     let token = must_acquire(store, &lease).await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     eventually("the record to be collected", async || {
         store.collect(Duration::ZERO, 1000).await.unwrap();
         store.inspect(&lease.key).await.unwrap().is_none().then_some(())
@@ -57,7 +57,7 @@ pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(bench: &Ben
         Some(FencingToken::new(first.get() + 999)),
         "the record should store the block's last token"
     );
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     assert!(must_acquire(store, &rival(&lease)).await.get() > first.get() + 999);
 }
 
@@ -65,12 +65,12 @@ pub(super) async fn a_grant_honours_the_token_floor<S: Store>(bench: &Bench<S>) 
     let store = &*bench.store;
     let lease = bench.lease("floor");
     let usual = must_acquire(store, &lease).await.get();
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     let floor = usual + 1_000_000_000_000;
     let lifted = Lease { token_floor: Some(floor), ..rival(&lease) };
     let token = must_acquire(store, &lifted).await.get();
     assert_eq!(token, floor, "the token should equal a floor that exceeds the clock and the last token");
-    store.release(&lifted, None).await.unwrap();
+    store.release_one(&lifted, None).await.unwrap();
     assert!(must_acquire(store, &rival(&lease)).await.get() > token);
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn a_renewal_honours_the_token_floor<S: Store>(bench: &Bench<S>
     // A floor below the current token changes nothing.
     let low = Lease { token_floor: Some(1), ..lease.clone() };
     assert!(matches!(store.renew(&low).await.unwrap(), Renewed::Renewed { .. }));
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     assert!(must_acquire(store, &rival(&lease)).await.get() > token + 1000);
 }
 
@@ -101,7 +101,7 @@ pub(super) async fn a_token_floor_moves_the_whole_block<S: Store>(bench: &Bench<
     let lifted = Lease { token_floor: Some(floor), ..lease.clone() };
     assert!(matches!(store.renew(&lifted).await.unwrap(), Renewed::Renewed { .. }));
     assert_eq!(last().await, floor + 9, "a renewal should move the block of ten tokens to the floor");
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     let next = Lease { token_floor: Some(floor + AHEAD), ..rival(&lease) };
     assert_eq!(
         must_acquire(store, &next).await.get(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::bench::{Bench, eventually, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Mode, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
 
 const TWO_PERMITS: Mode = Mode::Permits(NonZeroU32::MIN.saturating_add(1));
@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Tries once from a new client, with a new owner. Returns the lease if it was granted.
 async fn try_acquire<S: Store>(bench: &Bench<S>, like: &Lease) -> Option<Lease> {
     let lease = rival(like);
-    match bench.new_handle().await.acquire(&lease).await.unwrap() {
+    match bench.new_handle().await.acquire_one(&lease).await.unwrap() {
         Acquired::Granted { .. } => Some(lease),
         Acquired::Taken { .. } => None,
         other => panic!("expected {} to be granted or held, got {other:?}", lease.key),
@@ -23,7 +23,7 @@ async fn try_acquire<S: Store>(bench: &Bench<S>, like: &Lease) -> Option<Lease> 
 }
 
 async fn release<S: Store>(bench: &Bench<S>, lease: &Lease, keep: Option<Duration>) {
-    bench.new_handle().await.release(lease, keep).await.unwrap();
+    bench.new_handle().await.release_one(lease, keep).await.unwrap();
 }
 
 /// Repeats `run` until it succeeds, which must not be earlier than `min_wait` after `start`.

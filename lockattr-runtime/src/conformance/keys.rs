@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, must_acquire};
 use crate::lease::RecordState;
-use crate::store::{ListRequest, Store};
+use crate::store::{ListRequest, Store, StoreExt as _};
 
 /// Groups of keys that would be equal under some collation, pattern language or careless quoting.
 const NAMES: [&str; 30] = [
@@ -65,7 +65,7 @@ pub(super) async fn list_pages_in_the_order_of_bytes<S: Store>(bench: &Bench<S>)
     }
     let freed = bench.lease("a_freed");
     must_acquire(store, &freed).await;
-    store.release(&freed, None).await.unwrap();
+    store.release_one(&freed, None).await.unwrap();
     wanted.sort();
 
     for limit in [1, 7, 25, 26, 1000] {

@@ -1,7 +1,7 @@
 //! Several keys are acquired all together or not at all.
 
 use super::bench::{Bench, assert_busy, is_held, must_acquire, rival};
-use crate::lease::{AcquiredMany, FencingToken, Lease, Owner};
+use crate::lease::{Acquired, FencingToken, Lease, Owner, Released};
 use crate::store::{Store, StoreExt as _};
 
 /// One owner's leases of several keys.
@@ -17,7 +17,8 @@ fn with_new_owner(leases: &[Lease]) -> Vec<Lease> {
 
 async fn must_acquire_all<S: Store>(store: &S, leases: &[Lease]) -> Vec<FencingToken> {
     match store.acquire_many(leases).await {
-        Ok(AcquiredMany::Granted { tokens, remaining }) => {
+        Ok(response @ Acquired::Granted { remaining, .. }) => {
+            let tokens = response.tokens();
             assert!(leases.iter().all(|lease| remaining <= lease.ttl));
             assert_eq!(tokens.len(), leases.len());
             tokens
@@ -48,7 +49,7 @@ pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S
         must_acquire(store, &blocker).await;
         let leases = leases_for(bench, &["a", "b", "c"]);
         match store.acquire_many(&leases).await.unwrap() {
-            AcquiredMany::Taken { index, remaining, holder } => {
+            Acquired::Taken { index, remaining, holder, .. } => {
                 assert_eq!(index, position);
                 assert!(remaining <= blocker.ttl);
                 assert!(holder.is_none_or(|holder| holder == blocker.holder));
@@ -58,7 +59,7 @@ pub(super) async fn one_that_is_taken_leaves_none_held<S: Store>(bench: &Bench<S
         for (other, lease) in leases.iter().enumerate() {
             assert_eq!(is_held(store, &lease.key).await, other == position, "{}", lease.key);
         }
-        store.release(&blocker, None).await.unwrap();
+        store.release_one(&blocker, None).await.unwrap();
     }
     must_acquire_all(store, &leases_for(bench, &["a", "b", "c"])).await;
 }
@@ -69,10 +70,7 @@ pub(super) async fn one_that_is_spent_leaves_none_held<S: Store>(bench: &Bench<S
         let leases = leases_for(bench, &["a", "b", "c"]);
         let tokens = must_acquire_all(store, &leases).await;
         store.force_release(&leases[position].key, tokens[position]).await.unwrap();
-        match store.acquire_many(&leases).await.unwrap() {
-            AcquiredMany::Spent { index } => assert_eq!(index, position),
-            other => panic!("{other:?}"),
-        }
+        assert_eq!(store.acquire_many(&leases).await.unwrap(), Acquired::Spent);
         for lease in &leases {
             assert!(!is_held(store, &lease.key).await, "{} is still held", lease.key);
         }
@@ -90,8 +88,8 @@ pub(super) async fn all_are_released_and_once_more_without_harm<S: Store>(bench:
     let leases = leases_for(bench, &["a", "b", "c"]);
     must_acquire_all(store, &leases).await;
     // A key that was released before must not keep the others from being released.
-    store.release(&leases[1], None).await.unwrap();
-    assert_eq!(store.release_many(&leases, None).await.unwrap().len(), 3);
+    store.release_one(&leases[1], None).await.unwrap();
+    assert_ne!(store.release_many(&leases, None).await.unwrap(), Released::Released);
     let next = with_new_owner(&leases);
     must_acquire_all(store, &next).await;
     store.release_many(&leases, None).await.unwrap();
@@ -106,14 +104,14 @@ pub(super) async fn a_refusal_is_never_seen_by_others<S: Store>(bench: &Bench<S>
     let rejected = async {
         for _ in 0..50 {
             let leases = leases_for(bench, &["free", "taken"]);
-            assert!(matches!(store.acquire_many(&leases).await.unwrap(), AcquiredMany::Taken { .. }));
+            assert!(matches!(store.acquire_many(&leases).await.unwrap(), Acquired::Taken { .. }));
         }
     };
     let probing = async {
         for _ in 0..50 {
             let lease = bench.lease("free");
             must_acquire(&prober, &lease).await;
-            prober.release(&lease, None).await.unwrap();
+            prober.release_one(&lease, None).await.unwrap();
         }
     };
     tokio::join!(rejected, probing);
@@ -124,8 +122,7 @@ pub(super) async fn opposite_orders_never_share<S: Store>(bench: &Bench<S>) {
     for _ in 0..50 {
         let (ours, theirs) = (leases_for(bench, &["a", "b"]), leases_for(bench, &["b", "a"]));
         let (one, other) = tokio::join!(here.acquire_many(&ours), there.acquire_many(&theirs));
-        let won =
-            [one.unwrap(), other.unwrap()].map(|response| matches!(response, AcquiredMany::Granted { .. }));
+        let won = [one.unwrap(), other.unwrap()].map(|response| matches!(response, Acquired::Granted { .. }));
         assert_eq!(
             won.iter().filter(|won| **won).count(),
             1,

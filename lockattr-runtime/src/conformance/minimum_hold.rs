@@ -13,7 +13,7 @@ pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(b
     let keep = bench.short_lease("").ttl;
     let sent = Moment::now();
     let token = must_acquire(store, &lease).await;
-    assert_eq!(store.release(&lease, Some(keep)).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&lease, Some(keep)).await.unwrap(), Released::Released);
     let next = take_over(store, &rival(&lease)).await;
     let waited = Moment::now().since(sent);
     assert!(waited >= keep * 49 / 50, "free after {waited:?} of {keep:?}");
@@ -24,10 +24,10 @@ pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
     let token = must_acquire(store, &lease).await;
-    store.release(&lease, Some(lease.ttl)).await.unwrap();
+    store.release_one(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
-    assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);
-    match store.acquire(&rival(&lease)).await.unwrap() {
+    assert_eq!(store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
+    match store.acquire_one(&rival(&lease)).await.unwrap() {
         Acquired::Taken { remaining, holder, .. } => {
             assert!(remaining <= lease.ttl && remaining > Duration::ZERO, "{remaining:?}");
             assert_eq!(holder, None, "a reserved key should have no holder");
@@ -45,7 +45,7 @@ pub(super) async fn a_kept_key_needs_no_lock_delay<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
     must_acquire(store, &lease).await;
-    store.release(&lease, Some(bench.short_lease("").ttl)).await.unwrap();
+    store.release_one(&lease, Some(bench.short_lease("").ttl)).await.unwrap();
     take_over(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await;
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn keep_counts_from_the_grant<S: Store>(bench: &Bench<S>) {
     must_acquire(store, &lease).await;
     let granted = Moment::now();
     eventually("the minimum hold to end", async || (Moment::now().since(granted) > keep).then_some(())).await;
-    store.release(&lease, Some(keep)).await.unwrap();
+    store.release_one(&lease, Some(keep)).await.unwrap();
     must_acquire(store, &rival(&lease)).await;
 }
 
@@ -64,13 +64,13 @@ pub(super) async fn a_second_release_changes_no_keep<S: Store>(bench: &Bench<S>)
     let store = &*bench.store;
     let (kept, freed) = (bench.lease("kept"), bench.lease("freed"));
     must_acquire(store, &kept).await;
-    store.release(&kept, Some(kept.ttl)).await.unwrap();
-    assert_eq!(store.release(&kept, None).await.unwrap(), Released::AlreadyReleased);
+    store.release_one(&kept, Some(kept.ttl)).await.unwrap();
+    assert_eq!(store.release_one(&kept, None).await.unwrap(), Released::AlreadyReleased);
     assert_busy(store, &rival(&kept)).await;
 
     must_acquire(store, &freed).await;
-    store.release(&freed, None).await.unwrap();
-    assert_eq!(store.release(&freed, Some(freed.ttl)).await.unwrap(), Released::AlreadyReleased);
+    store.release_one(&freed, None).await.unwrap();
+    assert_eq!(store.release_one(&freed, Some(freed.ttl)).await.unwrap(), Released::AlreadyReleased);
     must_acquire(store, &rival(&freed)).await;
 }
 
@@ -78,9 +78,9 @@ pub(super) async fn a_kept_key_can_be_forced<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
     let token = must_acquire(store, &lease).await;
-    store.release(&lease, Some(lease.ttl)).await.unwrap();
+    store.release_one(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
-    assert_ne!(store.acquire(&lease).await.unwrap(), Acquired::Granted { token, remaining: lease.ttl });
+    assert_ne!(store.acquire_one(&lease).await.unwrap(), Acquired::granted(token, lease.ttl));
     assert!(must_acquire(store, &rival(&lease)).await > token);
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn a_lost_lease_is_not_kept<S: Store>(bench: &Bench<S>) {
     let lease = bench.short_lease("lost");
     must_acquire(store, &lease).await;
     wait_until_free(store, &lease.key).await;
-    let response = store.release(&lease, Some(Duration::from_secs(600))).await.unwrap();
+    let response = store.release_one(&lease, Some(Duration::from_secs(600))).await.unwrap();
     assert_eq!(response, Released::Released);
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
     must_acquire(store, &rival(&lease)).await;
@@ -109,7 +109,7 @@ async fn check_late_success<S: Store>(bench: &Bench<S>, mode: Mode) {
     must_acquire(store, &lease).await;
     wait_until_expired(store, &lease).await;
     let success = Lease { is_success: true, ..lease };
-    assert_eq!(store.release(&success, Some(next.ttl)).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&success, Some(next.ttl)).await.unwrap(), Released::Released);
     if store.supports(Feature::LateSuccess) {
         assert_kept(&bench.new_handle().await, &next).await;
     }
@@ -126,7 +126,7 @@ pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(bench: &Bench<S>
         wait_until_expired(store, lease).await;
     }
     let successes = leases.map(|lease| Lease { is_success: true, ..lease });
-    assert_eq!(store.release_many(&successes, Some(keep)).await.unwrap(), [Released::Released; 2]);
+    assert_eq!(store.release_many(&successes, Some(keep)).await.unwrap(), Released::Released);
     if store.supports(Feature::LateSuccess) {
         assert_kept(store, &bench.lease("a")).await;
         assert_kept(store, &bench.lease("b")).await;
@@ -139,8 +139,8 @@ pub(super) async fn a_late_success_does_not_disturb_its_successor<S: Store>(benc
     must_acquire(store, &lease).await;
     take_over(store, &next).await;
     let success = Lease { is_success: true, ..lease };
-    assert_eq!(store.release(&success, Some(next.ttl)).await.unwrap(), Released::NotHeld);
-    assert_eq!(store.release(&next, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&success, Some(next.ttl)).await.unwrap(), Released::NotHeld);
+    assert_eq!(store.release_one(&next, None).await.unwrap(), Released::Released);
     must_acquire(store, &rival(&next)).await;
 }
 
@@ -164,7 +164,7 @@ pub(super) async fn a_minimum_hold_outlasts_its_process<S: Store>(bench: &Bench<
     let lease = bench.lease("kept");
     let other = bench.new_handle().await;
     must_acquire(&other, &lease).await;
-    assert_eq!(other.release(&lease, Some(lease.ttl)).await.unwrap(), Released::Released);
+    assert_eq!(other.release_one(&lease, Some(lease.ttl)).await.unwrap(), Released::Released);
     drop(other);
     tokio::time::sleep(bench.short_lease("").ttl * 2).await;
     assert_busy(&*bench.store, &rival(&lease)).await;

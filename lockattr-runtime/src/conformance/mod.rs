@@ -31,6 +31,8 @@
 //!         any_executor: yes,
 //!         processes: "its records are in one process",
 //!         fresh_clients: yes,
+//!         waitlist: "its waiters have a queue",
+//!         recent_runs: yes,
 //!     }
 //! }
 //! # fn main() {}
@@ -56,9 +58,6 @@
 //!   [`Cells`](crate::store::Cells) with neither ages nor markers.
 //! * `waitlist`: the store is a wrapper that forwards [`Store::waitlist`](crate::store::Store::waitlist).
 //! * `recent_runs`: the store has [`Feature::RecentRuns`](crate::store::Feature::RecentRuns), as every `Cells` store does.
-//!
-//! `fresh_clients`, `waitlist` and `recent_runs` are optional and come last, in that order. Each requires those
-//! before it. The tests of an omitted row are ignored.
 //!
 //! # Running the suite
 //!
@@ -114,8 +113,8 @@ pub use table::check as check_table;
 
 suite! {
     ($)
-    rows: shared permits atomic_many keep once_per token_blocks token_floor watch one_step queue any_executor processes;
-    optional: fresh_clients waitlist recent_runs;
+    rows: shared permits atomic_many keep once_per token_blocks token_floor watch one_step queue any_executor processes
+        fresh_clients waitlist recent_runs;
 
     exclusion {
         a_free_key_is_granted;

@@ -20,7 +20,7 @@ pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
         (age > Duration::ZERO && remaining < lease.ttl).then_some(())
     })
     .await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
 }
 
@@ -30,7 +30,7 @@ pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
     let token = must_acquire(store, &held).await;
     must_acquire(store, &freed).await;
     must_acquire(store, &expired).await;
-    store.release(&freed, None).await.unwrap();
+    store.release_one(&freed, None).await.unwrap();
     wait_until_free(store, &expired.key).await;
     let listed = store.list(ListRequest::new(&bench.prefix, None, 10)).await.unwrap();
     assert_eq!(listed.len(), 1, "{listed:?}");
@@ -67,8 +67,8 @@ pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(bench: &Benc
     for lease in [&freed, &failed, &held] {
         must_acquire(store, lease).await;
     }
-    store.release(&freed, None).await.unwrap();
-    store.release(&failed.clone_with_window_unused(), None).await.unwrap();
+    store.release_one(&freed, None).await.unwrap();
+    store.release_one(&failed.clone_with_window_unused(), None).await.unwrap();
 
     let keys = [freed.key, failed.key, held.key];
     for within in [hour, Duration::MAX] {
@@ -109,13 +109,13 @@ pub(super) async fn a_forced_attempt_is_over_for_good<S: Store>(bench: &Bench<S>
     let token = must_acquire(store, &lease).await;
     store.force_release(&lease.key, token).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
-    assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);
-    assert_ne!(store.release(&lease, None).await.unwrap(), Released::Released);
+    assert_eq!(store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
+    assert_ne!(store.release_one(&lease, None).await.unwrap(), Released::Released);
     assert!(!is_held(store, &lease.key).await);
     assert!(
         must_acquire(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token
     );
-    assert_ne!(store.release(&lease, None).await.unwrap(), Released::Released);
+    assert_ne!(store.release_one(&lease, None).await.unwrap(), Released::Released);
     assert!(is_held(store, &lease.key).await);
 }
 

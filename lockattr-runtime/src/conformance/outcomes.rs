@@ -27,11 +27,11 @@ pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(be
         assert_outcome(store, &run.key, RunOutcome::Running).await;
 
         let release = Lease { is_success: outcome == RunOutcome::Succeeded, ..run.clone() };
-        assert_eq!(store.release(&release, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(&release, None).await.unwrap(), Released::Released);
         assert_outcome(store, &run.key, outcome).await;
 
         // Neither a repeated release nor a pause changes it.
-        store.release(&release, None).await.unwrap();
+        store.release_one(&release, None).await.unwrap();
         store.pause(&run.key, Duration::from_secs(3600)).await.unwrap();
         store.pause(&run.key, Duration::ZERO).await.unwrap();
         assert_outcome(store, &run.key, outcome).await;
@@ -46,7 +46,7 @@ pub(super) async fn a_crashed_or_unused_run_is_no_success<S: Store>(bench: &Benc
 
     let unused = scheduled(bench.lease("unused"));
     must_acquire(store, &unused).await;
-    store.release(&unused.clone_with_window_unused(), None).await.unwrap();
+    store.release_one(&unused.clone_with_window_unused(), None).await.unwrap();
     assert_outcome(store, &unused.key, RunOutcome::Unknown).await;
 
     let run = scheduled(bench.short_lease("cut-off"));
@@ -56,6 +56,6 @@ pub(super) async fn a_crashed_or_unused_run_is_no_success<S: Store>(bench: &Benc
     assert_busy(store, &scheduled(rival(&run))).await;
 
     // A holder that was only cut off can still report its success.
-    store.release(&Lease { is_success: true, ..run.clone() }, None).await.unwrap();
+    store.release_one(&Lease { is_success: true, ..run.clone() }, None).await.unwrap();
     assert_outcome(store, &run.key, RunOutcome::Succeeded).await;
 }

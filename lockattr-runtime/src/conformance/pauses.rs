@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::bench::{Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free};
 use super::windows::long_window;
 use crate::lease::{
-    Forced, Lease, Mode, Owner, Paused, RecordState, Released, Remark, Renewed, Reopened, RunOutcome,
+    Acquired, Forced, Lease, Mode, Owner, Paused, RecordState, Released, Renewed, Reopened, RunOutcome,
+    TakenReason,
 };
 use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 use crate::{LockError, Locker};
@@ -42,16 +43,15 @@ async fn succeed_and_pause<S: Store>(bench: &Bench<S>, name: &str) -> Lease {
     let store = &*bench.store;
     let run = standby(store, &Lease { once_per: Some(long_window()), ..bench.lease(name) });
     must_acquire(store, &run).await;
-    store.release(&Lease { is_success: true, ..run.clone() }, None).await.unwrap();
+    store.release_one(&Lease { is_success: true, ..run.clone() }, None).await.unwrap();
 
     assert_eq!(store.pause(&run.key, YEAR).await.unwrap(), Some(Paused::Changed));
     run
 }
 
 async fn assert_paused(store: &impl Store, lease: &Lease) {
-    drop(lease.take_remark());
-    assert_busy(store, lease).await;
-    assert_eq!(lease.take_remark(), Some(Remark::Paused));
+    let response = store.acquire_one(lease).await.unwrap();
+    assert!(matches!(response, Acquired::Taken { reason: TakenReason::Paused, .. }), "{response:?}");
 }
 
 /// Asserts the last run's outcome, if the store reports runs and their results.
@@ -65,9 +65,9 @@ async fn assert_outcome(store: &impl Store, key: &str, expected: RunOutcome) {
 async fn send_late_requests(store: &impl Store, run: &Lease) {
     assert_eq!(store.renew(run).await.unwrap(), Renewed::Lost);
     let success = Lease { is_success: true, ..run.clone() };
-    store.release(&success, store.supports(Feature::Keep).then_some(HOUR)).await.unwrap();
+    store.release_one(&success, store.supports(Feature::Keep).then_some(HOUR)).await.unwrap();
     for late in [success, run.clone(), Lease { is_unused: true, ..run.clone() }] {
-        store.release(&late, None).await.unwrap();
+        store.release_one(&late, None).await.unwrap();
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn only_an_idle_job_can_be_paused<S: Store>(bench: &Bench<S>) {
 
     let plain = bench.lease("plain");
     must_acquire(store, &plain).await;
-    store.release(&plain, None).await.unwrap();
+    store.release_one(&plain, None).await.unwrap();
     assert_eq!(locker.pause("plain", HOUR).await.unwrap(), Paused::NoWindow);
     must_acquire(store, &rival(&plain)).await;
 
@@ -91,7 +91,7 @@ pub(super) async fn only_an_idle_job_can_be_paused<S: Store>(bench: &Bench<S>) {
     assert_left_alone().await;
 
     if store.supports(Feature::Keep) {
-        store.release(&run, Some(24 * HOUR)).await.unwrap();
+        store.release_one(&run, Some(24 * HOUR)).await.unwrap();
         assert_left_alone().await;
         assert_eq!(store.force_release(&run.key, token).await.unwrap(), Forced::Released);
     }
@@ -122,7 +122,7 @@ pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(bench:
     if store.supports(Feature::Keep) {
         let other = bench.lease("b");
         must_acquire(store, &other).await;
-        store.release(&other, Some(HOUR)).await.unwrap();
+        store.release_one(&other, Some(HOUR)).await.unwrap();
         let error =
             locker.lock_many(["b", "job"]).min_hold(HOUR).wait(Duration::ZERO).acquire().await.unwrap_err();
         assert!(error.is_busy() && !error.is_done(), "a pause is not the other key's minimum hold: {error}");
@@ -200,7 +200,7 @@ pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(benc
     assert_outcome(store, &once.key, RunOutcome::ForceReleased).await;
     assert_busy(store, &standby(store, &once)).await;
     if store.supports(Feature::RerunFailed) {
-        let late = store.release(&Lease { is_success: true, ..rerun.clone() }, None).await.unwrap();
+        let late = store.release_one(&Lease { is_success: true, ..rerun.clone() }, None).await.unwrap();
         assert_eq!(late, Released::NotHeld, "a late success must not look recorded");
         assert_outcome(store, &rerun.key, RunOutcome::Failed).await;
         must_acquire(store, &standby(store, &rerun)).await;

@@ -2,7 +2,7 @@
 
 use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival, wait_until_free};
 use crate::lease::{Acquired, Lease, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
 
 pub(super) async fn a_renewal_keeps_the_lease_beyond_its_first_ttl<S: Store>(bench: &Bench<S>) {
@@ -70,7 +70,7 @@ pub(super) async fn an_unknown_key_is_not_created<S: Store>(bench: &Bench<S>) {
 pub(super) async fn a_released_lease_is_not_revived<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("released");
     must_acquire(&*bench.store, &lease).await;
-    bench.store.release(&lease, None).await.unwrap();
+    bench.store.release_one(&lease, None).await.unwrap();
     assert_eq!(bench.store.renew(&lease).await.unwrap(), Renewed::Lost);
     assert!(!is_held(&*bench.store, &lease.key).await);
 }
@@ -83,5 +83,5 @@ pub(super) async fn an_expired_lease_is_not_revived<S: Store>(bench: &Bench<S>) 
     // Nobody has acquired the key meanwhile, but somebody could have.
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
     assert!(!is_held(store, &lease.key).await);
-    assert_eq!(store.acquire(&lease).await.unwrap(), Acquired::Spent);
+    assert_eq!(store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
 }

@@ -18,7 +18,7 @@ pub(super) async fn collect_spares_what_is_in_use<S: Store>(bench: &Bench<S>) {
     let (held, fresh) = (bench.lease("held"), bench.lease("fresh"));
     let token = must_acquire(store, &held).await;
     let last = must_acquire(store, &fresh).await;
-    store.release(&fresh, None).await.unwrap();
+    store.release_one(&fresh, None).await.unwrap();
     store.collect(DAY, 100_000).await.unwrap();
     let record = store.inspect(&fresh.key).await.unwrap();
     assert_eq!(record.map(|record| record.token), Some(last), "a recently used record was deleted");
@@ -31,7 +31,7 @@ pub(super) async fn collect_spares_what_is_kept<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let lease = bench.lease("kept");
     must_acquire(store, &lease).await;
-    store.release(&lease, Some(lease.ttl)).await.unwrap();
+    store.release_one(&lease, Some(lease.ttl)).await.unwrap();
     store.collect(Duration::ZERO, 100_000).await.unwrap();
     assert!(matches!(state(store, &lease.key).await, Some(RecordState::Kept { .. })));
 }
@@ -51,7 +51,7 @@ pub(super) async fn collect_removes_thousands_of_keys_in_bounded_steps<S: Store>
         tasks.spawn(async move {
             for lease in leases {
                 must_acquire(&*store, &lease).await;
-                store.release(&lease, None).await.unwrap();
+                store.release_one(&lease, None).await.unwrap();
             }
         });
     }
@@ -82,13 +82,13 @@ pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench:
     for _ in 0..20 {
         let first = bench.lease("taken");
         must_acquire(store, &first).await;
-        store.release(&first, None).await.unwrap();
+        store.release_one(&first, None).await.unwrap();
         let next = rival(&first);
         let (collected, _) = tokio::join!(other.collect(Duration::ZERO, 1000), must_acquire(store, &next));
         collected.unwrap();
         assert_busy(&other, &rival(&first)).await;
         assert!(matches!(store.renew(&next).await.unwrap(), Renewed::Renewed { .. }));
-        store.release(&next, None).await.unwrap();
+        store.release_one(&next, None).await.unwrap();
     }
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn earlier_holders_of_collected_keys_are_refused<S: Store>(benc
     for renewals in 0..4 {
         let lease = bench.lease(&format!("collected{renewals}"));
         must_acquire(store, &lease).await;
-        store.release(&lease, None).await.unwrap();
+        store.release_one(&lease, None).await.unwrap();
         eventually("the record to be collected", async || {
             other.collect(Duration::ZERO, 1000).await.unwrap();
             other.inspect(&lease.key).await.unwrap().is_none().then_some(())

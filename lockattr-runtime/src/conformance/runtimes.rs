@@ -11,7 +11,7 @@ use super::bench::{
     Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, release_with_retries, rival,
 };
 use crate::lease::{Released, Renewed};
-use crate::store::{ListRequest, Store};
+use crate::store::{ListRequest, Store, StoreExt as _};
 
 /// The waker of a minimal executor that parks its thread.
 struct Unpark(Thread);
@@ -43,7 +43,7 @@ pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(bench
                 store
             });
             assert!(matches!(block_on(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
-            assert_eq!(block_on(store.release(&lease, None)).unwrap(), Released::Released);
+            assert_eq!(block_on(store.release_one(&lease, None)).unwrap(), Released::Released);
         });
         ended.join().expect("a handle should outlive its runtime");
     });
@@ -63,7 +63,7 @@ pub(super) async fn verbs_run_under_any_executor<S: Store>(bench: &Bench<S>) {
                 1
             );
             block_on_without_tokio(store.audit()).unwrap();
-            assert_eq!(block_on_without_tokio(store.release(&lease, None)).unwrap(), Released::Released);
+            assert_eq!(block_on_without_tokio(store.release_one(&lease, None)).unwrap(), Released::Released);
         });
         ended.join().expect("the store should work without a runtime");
     });

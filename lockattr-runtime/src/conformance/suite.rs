@@ -4,7 +4,6 @@ macro_rules! suite {
     (
         ($d:tt)
         rows: $($row:ident)*;
-        optional: $first:ident $second:ident $last:ident;
         $($theme:ident { $($case:ident $(needs $($need:ident)+)?;)* })*
     ) => {
         /// The cases, by theme. [`conformance!`](crate::conformance!) calls them.
@@ -31,46 +30,6 @@ macro_rules! suite {
                 name: $d name:ident,
                 open: $d open:expr,
                 supports: { $($row: $d $row:tt),* $d (,)? } $d (,)?
-            ) => {
-                $crate::conformance! {
-                    name: $d name,
-                    open: $d open,
-                    supports: { $($row: $d $row,)* $first: "`supports` has no row for this" }
-                }
-            };
-            (
-                name: $d name:ident,
-                open: $d open:expr,
-                supports: { $($row: $d $row:tt,)* $first: $d $first:tt $d (,)? } $d (,)?
-            ) => {
-                $crate::conformance! {
-                    name: $d name,
-                    open: $d open,
-                    supports: {
-                        $($row: $d $row,)* $first: $d $first, $second: "`supports` has no row for this"
-                    }
-                }
-            };
-            (
-                name: $d name:ident,
-                open: $d open:expr,
-                supports: { $($row: $d $row:tt,)* $first: $d $first:tt, $second: $d $second:tt $d (,)? } $d (,)?
-            ) => {
-                $crate::conformance! {
-                    name: $d name,
-                    open: $d open,
-                    supports: {
-                        $($row: $d $row,)* $first: $d $first, $second: $d $second, $last: "`supports` has no row for this"
-                    }
-                }
-            };
-            (
-                name: $d name:ident,
-                open: $d open:expr,
-                supports: {
-                    $($row: $d $row:tt,)*
-                    $first: $d $first:tt, $second: $d $second:tt, $last: $d $last:tt $d (,)?
-                } $d (,)?
             ) => {
                 mod $d name {
                     #[allow(unused_imports)]

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::bench::{Bench, POLL_INTERVAL, WAIT_TIMEOUT, eventually, is_held, must_acquire, rival};
 use super::child::{self, ChildProcess};
-use crate::lease::{Acquired, AcquiredMany, FencingToken, Forced, Lease, Mode, Released, Waiting};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Waiting};
 use crate::store::{FaultStore, Faults, Feature, Store, StoreExt as _, Verb, Wake};
 use crate::time::Moment;
 use crate::{Guard, Locker, SimMachine, Wait};
@@ -47,7 +47,7 @@ async fn assert_notified<S: Store>(
 pub(super) async fn a_release_is_hinted<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
     let release = async |lease: &Lease, _| {
-        assert_eq!(store.release(lease, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(lease, None).await.unwrap(), Released::Released);
     };
     assert_notified(bench, &bench.lease("hinted"), async |lease| must_acquire(store, lease).await, release)
         .await;
@@ -67,11 +67,11 @@ pub(super) async fn each_of_several_keys_is_hinted<S: Store>(bench: &Bench<S>) {
     let both = |lease: &Lease| ["a", "b"].map(|name| Lease { key: bench.key(name), ..lease.clone() });
     for name in ["a", "b"] {
         let take = async |lease: &Lease| match store.acquire_many(&both(lease)).await.unwrap() {
-            AcquiredMany::Granted { tokens, .. } => tokens[0],
+            Acquired::Granted { token, .. } => token,
             other => panic!("expected both keys to be granted, got {other:?}"),
         };
         let release = async |lease: &Lease, _| {
-            assert_eq!(store.release_many(&both(lease), None).await.unwrap(), [Released::Released; 2]);
+            assert_eq!(store.release_many(&both(lease), None).await.unwrap(), Released::Released);
         };
         assert_notified(bench, &bench.lease(name), take, release).await;
     }
@@ -82,7 +82,7 @@ pub(super) async fn a_permit_that_comes_back_is_hinted<S: Store>(bench: &Bench<S
     let two = Lease { mode: Mode::Permits(NonZeroU32::new(2).unwrap()), ..bench.lease("hinted") };
     must_acquire(store, &two).await;
     let release = async |lease: &Lease, _| {
-        assert_eq!(store.release(lease, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(lease, None).await.unwrap(), Released::Released);
     };
     assert_notified(bench, &two, async |lease| must_acquire(store, lease).await, release).await;
 }

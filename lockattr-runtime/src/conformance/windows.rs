@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
 use super::bench::{Bench, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over, wait_until_free};
-use crate::lease::{AcquiredMany, FencingToken, Forced, Lease, Mode, Owner, Released, Reopened};
+use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Owner, Released, Reopened};
 use crate::store::{Feature, Store, StoreExt as _};
 use crate::{LockError, Locker};
 
@@ -19,7 +19,7 @@ pub(super) async fn a_window_has_one_grant_even_after_release<S: Store>(bench: &
     let store = &*bench.store;
     let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     must_acquire(store, &lease).await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     for _ in 0..3 {
         let remaining = assert_busy(store, &rival(&lease)).await;
         assert!(remaining <= long_window() && remaining > Duration::from_secs(60), "{remaining:?}");
@@ -59,7 +59,7 @@ pub(super) async fn only_an_expired_provisional_lease_reopens_its_window<S: Stor
     }
     let standby = provisional(&job);
     take_over(&bench.new_handle().await, &standby).await;
-    store.release(&standby, None).await.unwrap();
+    store.release_one(&standby, None).await.unwrap();
     assert_busy(store, &provisional(&job)).await;
 }
 
@@ -74,7 +74,10 @@ pub(super) async fn a_late_success_uses_up_its_window<S: Store>(bench: &Bench<S>
     let lease = run();
     must_acquire(store, &lease).await;
     wait_until_free(store, &lease.key).await;
-    assert_eq!(store.release(&Lease { is_success: true, ..lease }, None).await.unwrap(), Released::Released);
+    assert_eq!(
+        store.release_one(&Lease { is_success: true, ..lease }, None).await.unwrap(),
+        Released::Released
+    );
     assert_busy(&bench.new_handle().await, &run()).await;
 }
 
@@ -85,7 +88,7 @@ pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>
     for _ in 0..3 {
         let attempt = rival(&lease);
         tokens.push(take_over(store, &attempt).await);
-        store.release(&attempt, None).await.unwrap();
+        store.release_one(&attempt, None).await.unwrap();
     }
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
@@ -105,7 +108,7 @@ pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &
     let daily = |edge| Lease { once_per: Some(DAY), window_offset: of_day(edge), ..bench.lease("nightly") };
     let first = daily(wall + DAY / 2);
     must_acquire(store, &first).await;
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     let left = assert_busy(store, &daily(wall + DAY / 2)).await;
     assert!(
         left.abs_diff(DAY / 2) < WAIT_TIMEOUT,
@@ -120,10 +123,10 @@ pub(super) async fn a_request_without_a_window_does_not_care<S: Store>(bench: &B
     let store = &*bench.store;
     let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     must_acquire(store, &lease).await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     let by_hand = Lease { once_per: None, ..rival(&lease) };
     must_acquire(store, &by_hand).await;
-    store.release(&by_hand, None).await.unwrap();
+    store.release_one(&by_hand, None).await.unwrap();
     assert_busy(store, &rival(&lease)).await;
 }
 
@@ -139,12 +142,12 @@ async fn assert_share_is_no_run<S: Store>(bench: &Bench<S>, mode: Mode) {
     let store = &*bench.store;
     let use_once = async |lease: Lease| {
         must_acquire(store, &lease).await;
-        store.release(&lease, None).await.unwrap();
+        store.release_one(&lease, None).await.unwrap();
     };
     let is_done = async |lease: Lease| {
-        drop(lease.take_remark());
-        assert_busy(store, &lease).await;
-        lease.take_remark_and_blocking_run().1.map(|run| run.is_done)
+        let response = store.acquire_one(&lease).await.unwrap();
+        assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
+        response.hints().blocking_run.map(|run| run.is_done)
     };
     let once_per = Some(long_window());
     let job = |name: &str| Lease { once_per, ..bench.lease(name) };
@@ -169,7 +172,7 @@ pub(super) async fn collect_does_not_forget_a_window<S: Store>(bench: &Bench<S>)
     let store = &*bench.store;
     let lease = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     must_acquire(store, &lease).await;
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     store.collect(Duration::ZERO, 1000).await.unwrap();
     assert_busy(store, &rival(&lease)).await;
 }
@@ -193,12 +196,15 @@ pub(super) async fn an_unused_grant_leaves_its_window_open<S: Store>(bench: &Ben
     let store = &*bench.store;
     let live = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     let first = must_acquire(store, &live).await;
-    assert_eq!(store.release(&live.clone_with_window_unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&live.clone_with_window_unused(), None).await.unwrap(), Released::Released);
 
     let expired = Lease { once_per: live.once_per, ..bench.short_lease("nightly") };
     assert!(must_acquire(&bench.new_handle().await, &expired).await > first);
     wait_until_free(store, &expired.key).await;
-    assert_eq!(store.release(&expired.clone_with_window_unused(), None).await.unwrap(), Released::Released);
+    assert_eq!(
+        store.release_one(&expired.clone_with_window_unused(), None).await.unwrap(),
+        Released::Released
+    );
     must_acquire(&bench.new_handle().await, &rival(&live)).await;
 }
 
@@ -210,15 +216,15 @@ pub(super) async fn an_unused_lease_reopens_no_window_of_another_grant<S: Store>
     let ran = Lease { once_per: Some(long_window()), ..bench.lease("nightly") };
     let rejected = rival(&ran).clone_with_window_unused();
     must_acquire(store, &ran).await;
-    assert_eq!(store.release(&rejected, None).await.unwrap(), Released::NotHeld);
-    store.release(&ran, None).await.unwrap();
+    assert_eq!(store.release_one(&rejected, None).await.unwrap(), Released::NotHeld);
+    store.release_one(&ran, None).await.unwrap();
     for late in [rejected, ran.clone_with_window_unused()] {
-        store.release(&late, None).await.unwrap();
+        store.release_one(&late, None).await.unwrap();
         assert_busy(store, &rival(&ran)).await;
     }
     let shorter = Lease { once_per: Some(Duration::from_secs(1)), ..rival(&ran) };
     take_over(store, &shorter).await;
-    store.release(&shorter.clone_with_window_unused(), None).await.unwrap();
+    store.release_one(&shorter.clone_with_window_unused(), None).await.unwrap();
     assert_busy(store, &rival(&ran)).await;
 }
 
@@ -231,7 +237,7 @@ pub(super) async fn a_refused_key_leaves_the_windows_of_the_others_open<S: Store
     let second = Lease { key: bench.key("b"), ..first.clone() };
     must_acquire(store, &rival(&second)).await;
     let response = store.acquire_many(&[first.clone(), second]).await.unwrap();
-    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
+    assert!(matches!(response, Acquired::Taken { index: 1, .. }), "{response:?}");
     must_acquire(store, &rival(&first)).await;
 }
 
@@ -244,7 +250,7 @@ pub(super) async fn an_operator_reopens_a_window_for_one_more_grant<S: Store>(be
     let reopen = async |token| store.reopen(&lease.key, token).await.unwrap();
     let first = must_acquire(store, &lease).await;
     assert_eq!(reopen(first).await, Reopened::Taken, "a held key's window must not be reopened");
-    store.release(&lease, None).await.unwrap();
+    store.release_one(&lease, None).await.unwrap();
     assert_busy(store, &rival(&lease)).await;
     assert_eq!(reopen(first).await, Reopened::Reopened);
     assert_eq!(reopen(first).await, Reopened::NotUsed);

@@ -20,7 +20,7 @@ pub enum AdminAction {
     /// Keeps the key of a `once_per` job unavailable for this long, without a grant, and returns
     /// [`Administered::Paused`]. Zero ends such a pause.
     ///
-    /// Until it ends, reject every acquisition with [`Remark::Paused`](crate::lease::Remark::Paused), and set
+    /// Until it ends, reject every acquisition with [`TakenReason::Paused`](crate::lease::TakenReason::Paused), and set
     /// [`Record::is_paused`](crate::lease::Record::is_paused). No other request may end the pause. Afterwards, a used
     /// window must still be used.
     Pause(Duration),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{FencingToken, Lease, Owner};
 use crate::time::Moment;
 
-/// The parameters of an entry in a store's wait queue. See [`Store::join`](crate::store::Store::join).
+/// The parameters of an entry in a store's wait queue. See [`AcquireRequest::waiting`](crate::store::AcquireRequest::waiting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Waiting {

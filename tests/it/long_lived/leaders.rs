@@ -4,10 +4,11 @@ use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use lockattr::lease::{Acquired, Lease};
-use lockattr::store::custom::StoreInfo;
+use lockattr::lease::Acquired;
+use lockattr::store::custom::{AcquireRequest, StoreInfo};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError, Verb};
 use lockattr::{Leader, LockError, Locker, OnLost, SimMachine};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, sleep};
 
@@ -145,10 +146,11 @@ impl Store for DenyingStore {
         false
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
         if self.1.load(Ordering::Relaxed) {
             return Err(StoreError::refused("permission denied").lasting());
         }
-        self.0.acquire(lease).await
+        self.0.acquire_one(lease).await
     }
 }

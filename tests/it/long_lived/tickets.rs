@@ -214,7 +214,7 @@ fn version_1_tickets_still_parse() {
 struct LateNotifyingStore(MemoryStore);
 
 impl Store for LateNotifyingStore {
-    lockattr::__forward_store!(0: acquire join renew release inspect list collect audit administer);
+    lockattr::__forward_store!(0: acquire renew release inspect list collect audit administer);
 
     fn info(&self) -> StoreInfo {
         let mut info = self.0.info();

@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
-use lockattr::store::custom::StoreInfo;
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Held, LockError, Locker, Moment, SimMachine};
-use lockattr_runtime::store::{Occasion, ServerMonitor};
+use lockattr_runtime::store::{Occasion, ServerMonitor, StoreExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -84,22 +84,17 @@ impl Store for Link {
             && self.store.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.record_grants(std::slice::from_ref(lease));
-        self.send(self.store.acquire(lease)).await
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.record_grants(leases);
-        self.send(self.store.acquire_many(leases)).await
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        self.record_grants(&request.leases);
+        self.send(self.store.acquire_many(&request.leases)).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         self.send(self.store.renew(lease)).await
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        self.send(self.store.release(lease, keep)).await
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        self.send(self.store.release(request)).await
     }
 }
 
@@ -194,7 +189,7 @@ async fn restart_forever(store: MemoryStore, server: Arc<Mutex<ServerState>>, mu
             server.grants.clone()
         };
         for (_, lease) in grants.iter().filter(|(at, _)| Some(*at) >= forgets_since) {
-            store.release(lease, None).await.unwrap();
+            store.release_one(lease, None).await.unwrap();
         }
         sleep(rng.duration_up_to(Duration::from_secs(10))).await;
         server.lock().unwrap().is_down = false;

@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Record, Released, Renewed, Waiting};
-use lockattr::store::custom::{AdminAction, Administered, ListRequest, StoreInfo};
+use lockattr::lease::{Acquired, Lease, Record, Released, Renewed};
+use lockattr::store::custom::{
+    AcquireRequest, AdminAction, Administered, ListRequest, ReleaseRequest, StoreInfo,
+};
 use lockattr::store::{Audit, Feature, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -172,17 +174,15 @@ impl Store for Network {
         }
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let lease = lease.clone();
-        self.send(move |oracle| oracle.acquire(&lease)).await
-    }
-
-    async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        if !self.supports(Feature::Queue) {
-            return self.acquire(lease).await;
-        }
-        let lease = lease.clone();
-        self.send(move |oracle| oracle.join(&lease, waiting)).await
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let leases = Arc::clone(&request.leases);
+        let waiting = request.waiting.filter(|_| self.supports(Feature::Queue));
+        self.send(move |oracle| match (&*leases, waiting) {
+            ([lease], Some(waiting)) => oracle.join(lease, waiting),
+            ([lease], None) => oracle.acquire(lease),
+            _ => oracle.acquire_many(&leases),
+        })
+        .await
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -202,23 +202,13 @@ impl Store for Network {
         response
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let lease = lease.clone();
-        self.send(move |oracle| oracle.release(&lease, keep)).await
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let leases: Arc<[Lease]> = leases.into();
-        self.send(move |oracle| oracle.acquire_many(&leases)).await
-    }
-
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        let leases: Arc<[Lease]> = leases.into();
-        self.send(move |oracle| oracle.release_many(&leases, keep)).await
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let (leases, keep) = (Arc::clone(&request.leases), request.keep);
+        self.send(move |oracle| match &*leases {
+            [lease] => oracle.release(lease, keep),
+            _ => oracle.release_many(&leases, keep),
+        })
+        .await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {

@@ -9,10 +9,10 @@ use super::network::Network;
 pub(super) struct OneByOneStore(pub(super) Network);
 
 impl Store for OneByOneStore {
-    lockattr::__forward_store!(0: info acquire join waitlist renew release inspect list collect watch audit
+    lockattr::__forward_store!(0: info acquire waitlist renew release inspect list collect watch audit
         administer);
 
     fn supports(&self, feature: Feature) -> bool {
-        feature != Feature::AtomicMany && self.0.supports(feature)
+        !matches!(feature, Feature::ManyKeys | Feature::AtomicMany) && self.0.supports(feature)
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
-use lockattr::store::custom::StoreInfo;
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Guard, LockError, Locker, Moment, SimMachine};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -48,17 +49,14 @@ impl Store for LimitedLink {
     }
 
     fn supports(&self, feature: Feature) -> bool {
-        matches!(feature, Feature::AtomicMany | Feature::OneStep)
+        matches!(feature, Feature::ManyKeys | Feature::AtomicMany | Feature::OneStep)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
         self.round_trip().await;
-        self.store.acquire(lease).await
+        self.store.acquire_many(&request.leases).await
     }
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.round_trip().await;
-        self.store.acquire_many(leases).await
-    }
+
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         if self.has_dead_node.load(Ordering::Relaxed) && lease.key.starts_with('0') {
             std::future::pending::<()>().await;
@@ -66,17 +64,9 @@ impl Store for LimitedLink {
         self.round_trip().await;
         self.store.renew(lease).await
     }
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
         self.round_trip().await;
-        self.store.release(lease, keep).await
-    }
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        self.round_trip().await;
-        self.store.release_many(leases, keep).await
+        self.store.release(request).await
     }
 }
 

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Released, Renewed};
+use lockattr::lease::{Acquired, Lease, Released, Renewed};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{LockBuilder, Locker, SimMachine};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -110,13 +112,8 @@ impl Store for QueueingLink {
         }
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let (store, lease) = (self.store.clone(), lease.clone());
-        self.send_acquisition(async move { store.acquire(&lease).await }).await
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        let (store, leases) = (self.store.clone(), leases.to_vec());
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let (store, leases) = (self.store.clone(), Arc::clone(&request.leases));
         self.send_acquisition(async move { store.acquire_many(&leases).await }).await
     }
 
@@ -125,20 +122,9 @@ impl Store for QueueingLink {
         self.renewals_and_releases.send(|| false, async move { store.renew(&lease).await }).await
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        let (store, lease) = (self.store.clone(), lease.clone());
-        self.renewals_and_releases.send(|| false, async move { store.release(&lease, keep).await }).await
-    }
-
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        let (store, leases) = (self.store.clone(), leases.to_vec());
-        self.renewals_and_releases
-            .send(|| false, async move { store.release_many(&leases, keep).await })
-            .await
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let (store, request) = (self.store.clone(), request.clone());
+        self.renewals_and_releases.send(|| false, async move { store.release(&request).await }).await
     }
 }
 

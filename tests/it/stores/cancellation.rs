@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Released};
-use lockattr::store::custom::StoreInfo;
+use lockattr::lease::{Acquired, Released};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
 use lockattr::store::{EtcdStore, Feature, RedisStore, SqliteStore, Store, StoreError};
 use lockattr::{LockBuilder, Locker};
 use tokio::sync::Notify;
@@ -61,26 +61,15 @@ impl<S: Store> Store for ObservedStore<S> {
         feature != Feature::Waitlist && self.0.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.1.observe(self.0.acquire(lease)).await
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let mut request = request.clone();
+        request.waiting = None;
+        self.1.observe(self.0.acquire(&request)).await
     }
 
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.1.observe(self.0.acquire_many(leases)).await
-    }
-
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        self.1.releases.lock().unwrap().push(Arc::clone(&lease.key));
-        self.0.release(lease, keep).await
-    }
-
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        self.1.releases.lock().unwrap().push(Arc::clone(&leases[0].key));
-        self.0.release_many(leases, keep).await
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        self.1.releases.lock().unwrap().push(Arc::clone(&request.leases[0].key));
+        self.0.release(request).await
     }
 }
 

@@ -9,6 +9,7 @@ use lockattr::store::custom::ListRequest;
 use lockattr::store::{
     Audit, Cell, CellStore, Cells, Change, Feature, Level, Store, StoreError, Watch, run_in_background,
 };
+use lockattr_runtime::store::StoreExt as _;
 
 /// Keeps keys in the order of their last write.
 #[derive(Default)]
@@ -73,7 +74,7 @@ fn lease(key: &str, pid: u32, mode: Mode) -> Lease {
 async fn an_unordered_store_is_listed_in_order_with_one_scan() {
     let store = CellStore::new(Unordered::default());
     for key in ["b4", "c", "b3", "b1", "a", "b2"] {
-        store.acquire(&lease(key, 1, Mode::Exclusive)).await.unwrap();
+        store.acquire_one(&lease(key, 1, Mode::Exclusive)).await.unwrap();
     }
     for (after, limit, expected) in [(None, 2, ["b1", "b2"]), (Some("b2"), 9, ["b3", "b4"])] {
         let records = store.list(ListRequest::new("b", after, limit)).await.unwrap();
@@ -87,10 +88,10 @@ async fn an_unordered_store_is_listed_in_order_with_one_scan() {
 async fn each_cell_write_lists_the_current_holders() {
     let store = CellStore::new(Unordered::default());
     let writer = lease("k", 1, Mode::Exclusive);
-    store.acquire(&writer).await.unwrap();
-    store.release(&writer, None).await.unwrap();
+    store.acquire_one(&writer).await.unwrap();
+    store.release_one(&writer, None).await.unwrap();
     for pid in [2, 3] {
-        store.acquire(&lease("k", pid, Mode::Shared)).await.unwrap();
+        store.acquire_one(&lease("k", pid, Mode::Shared)).await.unwrap();
     }
     assert_eq!(*store.cells().holders.lock().unwrap(), [vec![1], vec![], vec![2], vec![2, 3]]);
 }

@@ -1,14 +1,12 @@
 //! What each store tells about the latest run of a job: `LockError::is_done` and `Record::last_run`.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
-use lockattr::lease::{
-    Acquired, Forced, LastRun, Lease, Record, RecordState, Released, Reopened, RunOutcome,
-};
+use lockattr::lease::{Acquired, Forced, LastRun, Record, RecordState, Released, Reopened, RunOutcome};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, TakenReason};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError};
 use lockattr::{Guard, LockBuilder, LockError, Locker};
 use tokio::task::JoinSet;
@@ -36,7 +34,7 @@ impl<S: Store> Store for CrashingStore<S> {
             && self.0.supports(feature)
     }
 
-    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, _: &ReleaseRequest) -> Result<Released, StoreError> {
         Ok(Released::Released)
     }
 }
@@ -382,60 +380,26 @@ async fn etcd_reports_the_last_run() {
     assert_reports_last_run(async || lockattr::store::EtcdStore::connect(&server.url()).await.unwrap()).await;
 }
 
-/// A custom store that attaches no remarks to its responses.
-struct StoreWithoutRemarks(MemoryStore);
+/// A custom store that rejects every request for the same reason, and for longer than any lease.
+struct RejectingStore(MemoryStore, TakenReason);
 
-impl Store for StoreWithoutRemarks {
-    lockattr::__forward_store!(0: info renew release inspect list collect audit administer);
+impl Store for RejectingStore {
+    lockattr::forward_store!(0: info supports renew release inspect list collect audit administer);
 
-    fn supports(&self, feature: Feature) -> bool {
-        !matches!(feature, Feature::LateSuccess | Feature::FinishCancelled) && self.0.supports(feature)
-    }
-
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        // A clone would share its remarks with `lease`.
-        let mut copy = Lease::new(Arc::clone(&lease.key), lease.owner, lease.ttl);
-        copy.tokens = lease.tokens;
-        copy.once_per = lease.once_per;
-        self.0.acquire(&copy).await
+    async fn acquire(&self, _: &AcquireRequest) -> Result<Acquired, StoreError> {
+        Ok(Acquired::taken(Duration::MAX, None, self.1.clone()))
     }
 }
 
 #[tokio::test]
-async fn done_is_inferred_from_the_remaining_time_without_remarks() {
-    let store = MemoryStore::new();
-    let [runner, other] = [store.clone(), store].map(|store| Locker::new(StoreWithoutRemarks(store)));
-    let calls: [(Call, bool); 3] = [
-        (|locker| plain_job(locker, "window"), true),
-        (|locker| locker.lock("long-hold").min_hold(HOUR), true),
-        (|locker| locker.lock("short-hold").min_hold(MINUTE / 2), false),
-    ];
-    for (call, is_longer_than_expires) in calls {
-        let guard = call(&runner).expires(MINUTE).acquire().await.unwrap();
-        let key = guard.key().to_owned();
-        assert!(!is_done(call(&other).expires(MINUTE)).await, "{key}");
-        guard.release().await.unwrap();
-        assert_eq!(is_done(call(&other).expires(MINUTE)).await, is_longer_than_expires, "{key}");
+async fn only_the_reason_of_a_custom_store_says_that_work_is_done() {
+    for (reason, expected) in [
+        (TakenReason::Busy, false),
+        (TakenReason::Paused, false),
+        (TakenReason::MinHold, true),
+        (TakenReason::WindowUsed(None), true),
+    ] {
+        let locker = Locker::new(RejectingStore(MemoryStore::new(), reason.clone()));
+        assert_eq!(is_done(plain_job(&locker, "k").wait(POLL_INTERVAL * 4)).await, expected, "{reason:?}");
     }
-}
-
-/// A custom store that adds the lock delay to the remaining time of a lease.
-struct DelayedStore(MemoryStore);
-
-impl Store for DelayedStore {
-    lockattr::__forward_store!(0: info renew release inspect list collect audit administer);
-
-    fn supports(&self, feature: Feature) -> bool {
-        feature != Feature::FinishCancelled && self.0.supports(feature)
-    }
-
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        Ok(Acquired::taken(MINUTE.saturating_add(lease.lock_delay), None))
-    }
-}
-
-#[tokio::test]
-async fn an_endless_lock_delay_is_not_done() {
-    let locker = Locker::new(DelayedStore(MemoryStore::new())).lock_delay(Duration::MAX);
-    assert!(!is_done(locker.lock("k").min_hold(HOUR).wait(POLL_INTERVAL * 4)).await);
 }

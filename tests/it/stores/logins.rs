@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use lockattr::store::{MySqlOptions, PostgresOptions, Store};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::net::TcpStream;
 
 use super::common::{TTL, lease};
@@ -58,7 +59,7 @@ async fn assert_rejections_are_shared(store: impl Store + Clone, logins: impl Fn
 
     let before = logins();
     store.renew(&lease("job")).await.unwrap_err();
-    store.release(&lease("job"), None).await.unwrap_err();
+    store.release_one(&lease("job"), None).await.unwrap_err();
     assert!(logins() >= before + 2, "a renewal or release did not try");
 }
 

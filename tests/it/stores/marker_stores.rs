@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{TTL, must_acquire};
 use super::contenders::Contenders;
@@ -25,7 +26,7 @@ pub(super) async fn a_dead_holders_key_is_free<S: Store>(
     let next = loop {
         let store = open().await;
         let age = granted.elapsed();
-        match store.acquire(&lease()).await.unwrap() {
+        match store.acquire_one(&lease()).await.unwrap() {
             Acquired::Granted { token, .. } => break token,
             _ if age < TTL => held_for = age,
             other => panic!("{other:?}"),

@@ -216,5 +216,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: "its records are in the memory of one process",
         fresh_clients: yes,
+        waitlist: "waiters poll",
+        recent_runs: "a quorum lists no runs",
     }
 }

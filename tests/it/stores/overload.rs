@@ -9,6 +9,7 @@ use std::time::Duration;
 use lockattr::lease::RecordState;
 use lockattr::store::{QuorumOptions, SqliteOptions, Store};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Connection as _, Executor as _};
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -145,12 +146,12 @@ async fn only_the_release_outlives_its_caller(
     let held = lease("held");
     must_acquire(store, &held).await;
     // Redis needs the caller to load a script that it does not know yet.
-    store.release(&lease("other"), None).await.unwrap();
+    store.release_one(&lease("other"), None).await.unwrap();
 
     stall(true).await;
     let leases: Vec<_> = (0..count).map(|n| lease(&format!("gone:{n}"))).collect();
-    let mut acquisitions: Vec<_> = leases.iter().map(|lease| Box::pin(store.acquire(lease))).collect();
-    let mut release = Box::pin(store.release(&held, None));
+    let mut acquisitions: Vec<_> = leases.iter().map(|lease| Box::pin(store.acquire_one(lease))).collect();
+    let mut release = Box::pin(store.release_one(&held, None));
     tokio::task::unconstrained(async {
         let mut context = Context::from_waker(Waker::noop());
         assert!(acquisitions.iter_mut().all(|request| request.as_mut().poll(&mut context).is_pending()));
@@ -160,7 +161,7 @@ async fn only_the_release_outlives_its_caller(
     drop((acquisitions, release));
 
     stall(false).await;
-    eventually(async || store.acquire(&lease("last")).await).await;
+    eventually(async || store.acquire_one(&lease("last")).await).await;
     let released = async {
         while store.inspect("held").await.unwrap().is_some_and(|record| record.state != RecordState::Free) {
             sleep(Duration::from_millis(10)).await;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{lease, must_acquire};
 
@@ -14,7 +15,7 @@ pub(super) async fn expires_for_new_processes<S: Store>(open: impl AsyncFn() -> 
     let (holder, started) = (open().await, Instant::now());
     must_acquire(&holder, &Lease::new("job", Owner::random(), TTL)).await;
     copy().await;
-    while !matches!(open().await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. }) {
+    while !matches!(open().await.acquire_one(&lease("job")).await.unwrap(), Acquired::Granted { .. }) {
         assert!(started.elapsed() < TTL * 15, "the record never expires");
         tokio::time::sleep(Duration::from_millis(300)).await;
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use lockattr::store::{Credentials, PostgresOptions, PostgresStore, Store};
 use lockattr::{Guard, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::doc;
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -228,12 +229,12 @@ async fn a_role_that_lacks_a_grant_causes_no_logins() {
         async { Ok::<_, String>(Credentials::new("u0", "hunter0")) }
     });
     let store = options.connect(&server.url()).await.unwrap();
-    eventually(async || store.acquire(&lease("before")).await).await;
+    eventually(async || store.acquire_one(&lease("before")).await).await;
     server.execute("revoke all on lockattr_lock from u0").await;
     calls.store(0, Relaxed);
     let started = Instant::now();
     for _ in 0..50 {
-        let text = error_cause(&store.acquire(&lease("denied")).await.unwrap_err());
+        let text = error_cause(&store.acquire_one(&lease("denied")).await.unwrap_err());
         assert!(text.contains("grant"), "{text}");
     }
     assert!(u64::from(calls.load(Relaxed)) <= started.elapsed().as_secs() + 1, "{calls:?}");
@@ -260,9 +261,9 @@ async fn a_denial_keeps_no_connection_from_a_renewal_while_the_callback_hangs() 
     });
     let store = options.connect(&server.url()).await.unwrap();
     let (held, unused) = (lease("held"), lease("unused"));
-    store.acquire(&held).await.unwrap();
-    store.acquire(&unused).await.unwrap();
-    store.release(&unused, None).await.unwrap();
+    store.acquire_one(&held).await.unwrap();
+    store.acquire_one(&unused).await.unwrap();
+    store.release_one(&unused, None).await.unwrap();
     store.audit().await.unwrap();
     assert_eq!(calls.load(Relaxed), 1, "a denied probe has called the callback");
 

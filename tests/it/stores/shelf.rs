@@ -99,5 +99,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: "its records are in one process",
         fresh_clients: yes,
+        waitlist: "it has no waitlist",
+        recent_runs: yes,
     }
 }

@@ -2,6 +2,7 @@
 
 use lockattr::lease::{Lease, Owner};
 use lockattr::store::{SqliteStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{TTL, error_cause, must_acquire};
 use super::mysql::server::Server;
@@ -10,7 +11,7 @@ async fn assert_error_after_damage(store: &impl Store, damage: impl Future) {
     let lease = || Lease::new("job", Owner::random(), TTL);
     must_acquire(store, &lease()).await;
     damage.await;
-    let error = store.acquire(&lease()).await.unwrap_err();
+    let error = store.acquire_one(&lease()).await.unwrap_err();
     assert!(error_cause(&error).contains("negative"), "{error:?}");
     store.inspect("job").await.unwrap_err();
 }

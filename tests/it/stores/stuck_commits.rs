@@ -1,6 +1,7 @@
 //! SQL servers whose synchronous standby is down.
 
 use lockattr::store::{MySqlStore, PostgresStore, Store, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 
 use super::common::{error_cause, eventually, lease, must_acquire};
@@ -22,12 +23,12 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
     // Further requests would share the fifth one's batch, and so its session.
     let requests = (0..5).map(|n| {
         let store = store.clone();
-        async move { store.acquire(&lease(&format!("stuck:{n}"))).await.unwrap_err() }
+        async move { store.acquire_one(&lease(&format!("stuck:{n}"))).await.unwrap_err() }
     });
     requests.collect::<JoinSet<_>>().join_all().await;
     eventually(&five_are_stuck).await;
     for store in [&store, &fresh] {
-        let error = store.acquire(&lease("more")).await.unwrap_err();
+        let error = store.acquire_one(&lease("more")).await.unwrap_err();
         eventually(&five_are_stuck).await;
         assert!(!error.is_unknown() && error_cause(&error).contains("synchronous standby"), "{error:?}");
         assert!(
@@ -37,7 +38,7 @@ async fn no_further_session_is_left_waiting<S: Store + Clone>(
         store.inspect("before").await.unwrap().unwrap();
     }
     set_standby_away(false).await;
-    eventually(async || store.acquire(&lease("after")).await).await;
+    eventually(async || store.acquire_one(&lease("after")).await).await;
 }
 
 #[tokio::test]

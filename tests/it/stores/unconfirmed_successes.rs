@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lockattr::lease::{Lease, RecordState, Released};
 use lockattr::store::Store;
+use lockattr_runtime::store::StoreExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::common::{TTL, eventually, lease, must_acquire, owner_with_version};
@@ -37,7 +38,7 @@ async fn a_retry_waits_for_the_replica(
             }
         };
         let first = async {
-            store.release(&run, min_hold).await.unwrap_err();
+            store.release_one(&run, min_hold).await.unwrap_err();
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -45,11 +46,14 @@ async fn a_retry_waits_for_the_replica(
             () = is_visible => {}
         }
 
-        let retry = timeout(Duration::from_secs(2), store.release(&run, min_hold)).await;
+        let retry = timeout(Duration::from_secs(2), store.release_one(&run, min_hold)).await;
         assert!(retry.is_err(), "{}: {retry:?}", run.key);
 
         set_replica_away(false).await;
-        assert_eq!(eventually(async || store.release(&run, min_hold).await).await, Released::AlreadyReleased);
+        assert_eq!(
+            eventually(async || store.release_one(&run, min_hold).await).await,
+            Released::AlreadyReleased
+        );
     }
 }
 

@@ -5,15 +5,20 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::Locker;
-use lockattr::store::custom::{Cell, CellStore, Cells, Change, Lease, Renewed, Store, run_in_background};
-use lockattr::store::{Audit, Level, StoreError};
+use futures_util::FutureExt as _;
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Cell, CellStore, Cells, Change, Lease, Owner, Renewed, Store, run_in_background,
+};
+use lockattr::store::{Audit, Level, MemoryStore, StoreError};
+use lockattr::{LockError, Locker};
 
 #[derive(Clone, Default)]
 struct Bucket {
     objects: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     throttles: Arc<AtomicBool>,
     reports_ages: bool,
+    /// Has one connection, on which no read returns.
+    is_stuck: bool,
 }
 
 impl Cells for Bucket {
@@ -23,7 +28,14 @@ impl Cells for Bucket {
         "bucket"
     }
 
+    fn max_concurrency(&self) -> usize {
+        if self.is_stuck { 1 } else { usize::MAX }
+    }
+
     async fn read(&self, key: &str) -> Result<Cell<Vec<u8>>, StoreError> {
+        if self.is_stuck {
+            std::future::pending::<()>().await;
+        }
         let bytes = self.objects.lock().unwrap().get(key).cloned().unwrap_or_default();
         let has_age = self.reports_ages && !bytes.is_empty();
         let cell = Cell::new(bytes.clone(), bytes);
@@ -72,7 +84,7 @@ struct Spawning {
 /// `forward_store!` must not depend on the names in its caller's scope.
 #[expect(dead_code, reason = "the types only shadow the prelude")]
 mod shadowed {
-    use super::{Lease, Renewed, Spawning, Store, StoreError, run_in_background};
+    use super::{AcquireRequest, Acquired, Lease, Renewed, Spawning, Store, StoreError, run_in_background};
 
     type Result<T> = std::result::Result<T, StoreError>;
     struct Option;
@@ -80,8 +92,13 @@ mod shadowed {
     struct Vec;
 
     impl Store for Spawning {
-        lockattr::forward_store!(inner: info supports acquire acquire_many join waitlist watch release release_many
+        lockattr::forward_store!(inner: info supports waitlist watch release
             inspect list collect estimate_usage audit close_idle_connections waiters administer);
+
+        async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired> {
+            let (inner, request) = (self.inner.clone(), request.clone());
+            run_in_background(async move { inner.acquire(&request).await }).await
+        }
 
         async fn renew(&self, lease: &Lease) -> Result<Renewed> {
             let inner = self.inner.clone();
@@ -108,6 +125,38 @@ async fn a_wrapper_that_spawns_keeps_the_cause_of_a_loss() {
         assert!(text.contains("throttling"), "{text}");
     };
     tokio::join!(lose(false), lose(true));
+}
+
+#[tokio::test]
+async fn a_wrapper_that_spawns_keeps_the_deadline() {
+    let inner = CellStore::new(Bucket { is_stuck: true, ..Bucket::default() });
+    let first = AcquireRequest::new([Lease::new("first", Owner::random(), Duration::from_secs(3600))]);
+    let mut occupant = Box::pin(inner.acquire(&first));
+    assert!((&mut occupant).now_or_never().is_none());
+
+    // Without the deadline, the store would keep the request queued, and the locker would have to assume a grant.
+    let locker = Locker::new(Spawning { inner: inner.clone(), uses_keeper: true });
+    let error = locker.lock("second").acquire().await.unwrap_err();
+    assert!(matches!(&error, LockError::Store { source, .. } if !source.is_unknown()), "{error:?}");
+}
+
+/// Claims to take several keys, but passes on only the first.
+struct FirstKeyOnly(MemoryStore);
+
+impl Store for FirstKeyOnly {
+    lockattr::forward_store!(0: info supports renew release inspect list administer collect audit);
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        self.0.acquire(&AcquireRequest::new(&request.leases[..1])).await
+    }
+}
+
+#[tokio::test]
+async fn a_grant_of_too_few_keys_is_an_error() {
+    let locker = Locker::new(FirstKeyOnly(MemoryStore::new()));
+    let error = locker.lock_many(["a", "b"]).acquire().await.unwrap_err();
+    assert!(format!("{error:?}").contains("ManyKeys"), "{error:?}");
+    locker.lock("a").wait(Duration::from_secs(30)).run(async |_| ()).await.unwrap();
 }
 
 #[tokio::test]

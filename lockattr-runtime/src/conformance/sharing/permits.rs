@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use super::{contend, reader};
 use crate::conformance::bench::{Bench, assert_busy, must_acquire, rival, state, take_over};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
 
 fn permits(lease: &Lease, count: u32) -> Lease {
@@ -22,7 +22,7 @@ pub(in crate::conformance) async fn as_many_are_in_as_there_are_permits<S: Store
     let next = rival(&first);
     assert_busy(store, &next).await;
     assert_busy(store, &bench.lease("k")).await;
-    store.release(&inside[1], None).await.unwrap();
+    store.release_one(&inside[1], None).await.unwrap();
     must_acquire(store, &next).await;
     assert_busy(store, &rival(&first)).await;
 }
@@ -42,13 +42,13 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     let first = permits(&bench.lease("k"), 1);
     must_acquire(store, &first).await;
     let keep = first.ttl;
-    assert_eq!(store.release(&first, Some(keep)).await.unwrap(), Released::Released);
-    let response = store.acquire(&rival(&first)).await.unwrap();
+    assert_eq!(store.release_one(&first, Some(keep)).await.unwrap(), Released::Released);
+    let response = store.acquire_one(&rival(&first)).await.unwrap();
     let Acquired::Taken { remaining, holder, .. } = response else {
         panic!("expected the permit to be reserved, got {response:?}")
     };
     assert!(remaining <= keep && holder.is_none(), "{holder:?}");
-    assert_eq!(store.release(&first, None).await.unwrap(), Released::AlreadyReleased);
+    assert_eq!(store.release_one(&first, None).await.unwrap(), Released::AlreadyReleased);
     assert!(matches!(state(store, &first.key).await, Some(RecordState::Kept { .. })));
 
     // A hold that is short enough to wait for could end during the checks above.
@@ -56,7 +56,7 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     let keep = bench.short_lease("").ttl;
     let sent = Moment::now();
     must_acquire(store, &brief).await;
-    assert_eq!(store.release(&brief, Some(keep)).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&brief, Some(keep)).await.unwrap(), Released::Released);
     take_over(store, &rival(&brief)).await;
     let waited = Moment::now().since(sent);
     assert!(waited >= keep * 49 / 50, "free after {waited:?} of {keep:?}");
@@ -67,10 +67,10 @@ pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Stor
     let store = &*bench.store;
     let two = permits(&bench.lease("k"), 2);
     must_acquire(store, &two).await;
-    let response = store.acquire(&reader(&two)).await.unwrap();
+    let response = store.acquire_one(&reader(&two)).await.unwrap();
     assert!(matches!(response, Acquired::OtherMode { mode, .. } if mode == two.mode), "{response:?}");
     let mut inside = vec![two.clone(), permits(&two, 3)];
-    match store.acquire(&inside[1]).await.unwrap() {
+    match store.acquire_one(&inside[1]).await.unwrap() {
         Acquired::OtherMode { mode, .. } => assert_eq!(mode, two.mode),
         response => {
             assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
@@ -81,7 +81,7 @@ pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Stor
         }
     }
     for lease in &inside {
-        store.release(lease, None).await.unwrap();
+        store.release_one(lease, None).await.unwrap();
     }
     must_acquire(store, &permits(&two, 4)).await;
 }

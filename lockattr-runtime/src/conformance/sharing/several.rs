@@ -2,8 +2,8 @@
 
 use super::{A_FEW_SECONDS, reader, waiting_writer};
 use crate::conformance::bench::{Bench, assert_busy, eventually, must_acquire, rival, state};
-use crate::lease::{AcquiredMany, Lease, RecordState};
-use crate::store::{Feature, Store};
+use crate::lease::{Acquired, Lease, RecordState};
+use crate::store::{Feature, Store, StoreExt as _};
 
 pub(in crate::conformance) async fn readers_take_several_keys_or_none<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
@@ -13,7 +13,7 @@ pub(in crate::conformance) async fn readers_take_several_keys_or_none<S: Store>(
     };
     let (first, second) = (both_keys(), both_keys());
     for both in [&first, &second] {
-        assert!(matches!(store.acquire_many(both).await.unwrap(), AcquiredMany::Granted { .. }));
+        assert!(matches!(store.acquire_many(both).await.unwrap(), Acquired::Granted { .. }));
     }
     store.release_many(&first, None).await.unwrap();
     store.release_many(&second, None).await.unwrap();
@@ -23,7 +23,7 @@ pub(in crate::conformance) async fn readers_take_several_keys_or_none<S: Store>(
     must_acquire(store, &other_reader).await;
     let third = both_keys().map(|lease| Lease { waits: A_FEW_SECONDS, ..lease });
     let response = store.acquire_many(&third).await.unwrap();
-    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
+    assert!(matches!(response, Acquired::Taken { index: 1, .. }), "{response:?}");
     // A waiting reader does not block other readers.
     must_acquire(store, &reader(&other_reader)).await;
 }
@@ -42,7 +42,7 @@ pub(in crate::conformance) async fn a_waiter_for_another_key_keeps_no_readers_ou
     let one = waiting_writer(&bench.lease("a"));
     let both = [one.clone(), Lease { key: bench.key("b"), ..one }];
     let response = store.acquire_many(&both).await.unwrap();
-    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
+    assert!(matches!(response, Acquired::Taken { index: 1, .. }), "{response:?}");
     must_acquire(store, &reader(&bench.lease("a"))).await;
 }
 
@@ -55,13 +55,13 @@ pub(in crate::conformance) async fn a_waiter_for_several_keys_keeps_newcomers_ou
         must_acquire(store, reader).await;
     }
     // `a` now has no readers, but new ones could join.
-    store.release(&inside[0], None).await.unwrap();
+    store.release_one(&inside[0], None).await.unwrap();
     // If a store rolls back some of the keys, their owner is spent, so each attempt uses a new one.
     let all = || {
         let one = waiting_writer(&bench.lease("a"));
         ["a", "b", "c"].map(|name| Lease { key: bench.key(name), ..one.clone() })
     };
-    assert!(matches!(store.acquire_many(&all()).await.unwrap(), AcquiredMany::Taken { index: 1, .. }));
+    assert!(matches!(store.acquire_many(&all()).await.unwrap(), Acquired::Taken { index: 1, .. }));
     assert_busy(store, &rival(&inside[1])).await;
     // A store that acquires keys one by one briefly granted `a` to the writer, so `a` is no longer shared.
     if store.supports(Feature::AtomicMany) {
@@ -72,6 +72,6 @@ pub(in crate::conformance) async fn a_waiter_for_several_keys_keeps_newcomers_ou
     let late = rival(&inside[2]);
     must_acquire(store, &late).await;
     store.release_many(&[inside[1].clone(), inside[2].clone()], None).await.unwrap();
-    store.release(&late, None).await.unwrap();
-    assert!(matches!(store.acquire_many(&all()).await.unwrap(), AcquiredMany::Granted { .. }));
+    store.release_one(&late, None).await.unwrap();
+    assert!(matches!(store.acquire_many(&all()).await.unwrap(), Acquired::Granted { .. }));
 }

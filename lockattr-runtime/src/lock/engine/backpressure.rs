@@ -14,7 +14,6 @@ use crate::lock::state::limiter::{AdaptiveLimiter, RequestLoadAndDeadlines};
 use crate::markers::OVERLOADED;
 use crate::rt::env::Env;
 use crate::rt::future::{BoxFuture, wait_for_either};
-use crate::rt::queue_timeout;
 use crate::time::Moment;
 
 /// The concurrency limit is kept low enough for latency to stay below this, because renewals have the same latency. A
@@ -41,16 +40,16 @@ impl Backpressure {
         until != NEVER_ENABLED && env.now().as_nanos() < until
     }
 
-    /// While backpressure is enabled, delays `request` until the concurrency limit has room for it. If that takes more
-    /// than half of `timeout`, the request fails without being sent.
+    /// While backpressure is enabled, delays a request until the concurrency limit has room for it. If that takes more
+    /// than half of `timeout`, the request fails without being sent. `send` gets the delay.
     pub(crate) fn limit_request<'a, T: 'a>(
         &'a self,
         env: &'a Env,
         timeout: Duration,
-        request: StoreFuture<'a, T>,
+        send: impl FnOnce(Duration) -> StoreFuture<'a, T> + Send + 'a,
     ) -> StoreFuture<'a, T> {
         if !self.is_enabled(env) {
-            return request;
+            return send(Duration::ZERO);
         }
 
         Box::pin(async move {
@@ -72,9 +71,7 @@ impl Backpressure {
             }
 
             let sent = env.now();
-            let remaining =
-                queue_timeout::current().map(|timeout| timeout.saturating_sub(sent.since(arrived)));
-            queue_timeout::scope(remaining, request)
+            send(sent.since(arrived))
                 .await
                 .inspect(|_| slot.extend_timeout_for_base_latency().record_success(sent, env.now()))
         })

@@ -38,7 +38,8 @@ impl LockerInner {
 
         loop {
             let response = if persists {
-                self.with_timeout(timeout, self.backpressure.limit_request(env, timeout, request())).await
+                let request = request();
+                self.with_timeout(timeout, self.backpressure.limit_request(env, timeout, |_| request)).await
             } else {
                 self.with_timeout(env.now().until(deadline), request()).await
             };

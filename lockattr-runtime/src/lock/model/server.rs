@@ -84,7 +84,7 @@ impl Server {
             None => step(record, Acquire(lease), at),
         };
         match response.expect("a token below the largest").0 {
-            Acquired::Granted { token, remaining } => {
+            Acquired::Granted { token, remaining, .. } => {
                 let again = self.record_grant(owner, token.get(), now, now + remaining);
                 let remaining = remaining.saturating_sub(ROUNDING_ERROR);
                 Response::Granted {

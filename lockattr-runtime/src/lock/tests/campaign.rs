@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::log::Log;
 use super::*;
-use crate::store::Store;
+use crate::store::{AcquireRequest, Store, StoreExt as _};
 
 /// Denies acquisitions while its flag is set.
 struct DenyingStore(MemoryStore, Arc<AtomicBool>);
@@ -16,11 +16,12 @@ impl Store for DenyingStore {
         false
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
         if self.1.load(Ordering::Relaxed) {
             return Err(StoreError::refused("permission denied").lasting());
         }
-        self.0.acquire(lease).await
+        self.0.acquire_one(lease).await
     }
 }
 

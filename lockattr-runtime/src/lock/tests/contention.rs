@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep};
 use super::log::Log;
 use super::*;
 use crate::LockBuilder;
-use crate::lease::{AcquiredMany, Waiting};
-use crate::store::Store;
+use crate::lease::Acquired;
+use crate::store::{AcquireRequest, ReleaseRequest, Store};
 
 const TRY_TIME: Duration = Duration::from_millis(20);
 
@@ -42,25 +42,16 @@ impl Store for Crowded {
         feature != Feature::FinishCancelled && self.0.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
         self.race().await?;
-        self.0.acquire(lease).await
+        self.0.acquire(&AcquireRequest::new(request.leases.clone())).await
     }
 
-    async fn join(&self, lease: &Lease, _: Waiting) -> Result<Acquired, StoreError> {
-        self.acquire(lease).await
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.race().await?;
-        self.0.acquire_many(leases).await
-    }
-
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
         while self.race().await.is_err() {
-            lease.record_conflict();
+            request.leases[0].record_conflict();
         }
-        self.0.release(lease, keep).await
+        self.0.release(request).await
     }
 }
 

@@ -10,7 +10,7 @@ use super::*;
 use crate::error::Locked;
 use crate::lease::{Holder, Owner};
 use crate::options::LockOptions;
-use crate::store::{Fault, Store as _, Verb};
+use crate::store::{Fault, Store as _, StoreExt as _, Verb};
 
 pub(super) const TEMPLATE: &str = "user:{email}";
 const KEY: &str = "user:ann@example.org";
@@ -333,7 +333,7 @@ async fn taking_over_an_expired_lease_logs_its_last_holder() {
     let hold = async |seconds| {
         let mut dead = Lease::new(KEY, Owner::random(), seconds * SECOND);
         dead.holder = Arc::new(Holder::new("web-1", 7, TEMPLATE));
-        store.acquire(&dead).await.expect("the key is free");
+        store.acquire_one(&dead).await.expect("the key is free");
         dead
     };
     hold(10).await;
@@ -350,7 +350,7 @@ async fn taking_over_an_expired_lease_logs_its_last_holder() {
     let waits = LockOptions { wait: Wait::Forever, ..LockOptions::default() };
     let waiting = locker.acquire(user_key(), waits, caller_location());
     tokio::time::timeout(90 * SECOND, waiting).await.expect_err("it is held");
-    store.release(&last, None).await.expect("it is held");
+    store.release_one(&last, None).await.expect("it is held");
     let warnings = log.text().matches("still waiting for a held lock").count();
     assert_eq!(warnings, 1, "{}", log.text());
 }

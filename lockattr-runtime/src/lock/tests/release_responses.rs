@@ -8,7 +8,7 @@ use crate::error::{Locked, StoreError};
 use crate::lease::{Lease, Owner, Released};
 use crate::lock::engine::release::{PendingRelease, release_in_background};
 use crate::options::LockOptions;
-use crate::store::{Fault, FaultStore, Faults, Store, Verb};
+use crate::store::{Fault, FaultStore, Faults, ReleaseRequest, Store, Verb};
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// By then a waiter polls so rarely that a wakeup stands out.
@@ -152,7 +152,7 @@ impl Store for Rejecting {
         feature != Feature::FinishCancelled && self.0.supports(feature)
     }
 
-    async fn release(&self, _: &Lease, _: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, _: &ReleaseRequest) -> Result<Released, StoreError> {
         Err(self.1())
     }
 }

@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::lock::engine::release::{PendingRelease, release_in_background};
-use crate::rt::abandoned::is_abandoned;
-use crate::store::{Fault, Store, Verb};
+use crate::store::{AcquireRequest, Fault, Store, Verb};
 
 /// Grants a key at once, but never responds.
 struct Unresponsive {
@@ -14,10 +13,10 @@ struct Unresponsive {
 impl Store for Unresponsive {
     crate::__forward_store!(store: info supports renew release inspect list collect audit administer);
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.store.acquire(lease).await?;
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        self.store.acquire(request).await?;
         std::future::poll_fn(|_| {
-            assert!(!(self.panics_when_abandoned && is_abandoned()), "an injected panic");
+            assert!(!(self.panics_when_abandoned && request.abandonment.is_abandoned()), "an injected panic");
             std::task::Poll::Pending
         })
         .await

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use crate::lease::{Holder, Mode, Owner};
-use crate::store::{Fault, FaultStore, Quorum, Store as _, Verb};
+use crate::store::{Fault, FaultStore, Quorum, Store as _, StoreExt as _, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn local_readers_acquire_without_waiting() {
@@ -238,7 +238,7 @@ async fn a_permit_that_this_process_is_releasing_is_not_busy() {
     let mut elsewhere = Lease::new("k", Owner::random(), 60 * SECOND);
     elsewhere.mode = Mode::Permits(NonZeroU32::new(2).expect("it is two"));
     elsewhere.holder = Arc::new(Holder::new("elsewhere", 1, ""));
-    store.acquire(&elsewhere).await.expect("it is free");
+    store.acquire_one(&elsewhere).await.expect("it is free");
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
     store.faults().once(Verb::Release, Fault::LateRequest(Duration::from_millis(300)));
     drop(locker.lock("k").permits(2).acquire().await.expect("one is left"));

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::lease::{Owner, Waiting};
-use crate::store::{Fault, FaultStore, Store as _, Verb, Wake};
+use crate::store::{Fault, FaultStore, Store as _, StoreExt as _, Verb, Wake};
 use crate::{Guard, LockBuilder};
 
 type Store = FaultStore<MemoryStore>;
@@ -246,11 +246,11 @@ async fn a_multi_key_attempt_without_a_wait_does_not_suspend_the_queue() {
     let next = lease("a");
     let mut watch = store.watch().expect("it has a queue");
 
-    assert!(matches!(store.acquire(&holder).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&holder).await, Ok(Acquired::Granted { .. })));
     let waiting = Waiting::new(watch.number(), Moment::from_nanos(1), 60 * SECOND);
     assert!(matches!(store.join(&next, waiting).await, Ok(Acquired::Taken { queued: true, .. })));
     store.acquire_many(&[lease("a"), lease("b")]).await.expect("the store answers");
-    store.release(&holder, None).await.expect("the store answers");
+    store.release_one(&holder, None).await.expect("the store answers");
     let granted = async {
         while !matches!(watch.next().await, Some(Wake::Granted(turn)) if turn.owner == next.owner) {}
     };

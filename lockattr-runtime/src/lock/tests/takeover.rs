@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::journal::Journal;
 use crate::lease::Owner;
-use crate::store::Store;
+use crate::store::{Store, StoreExt as _};
 
 /// A store and a takeover directory, which is removed on drop.
 struct Machine {
@@ -36,7 +36,7 @@ impl Machine {
             let mut lease = Lease::new(key, Owner::random(), 60 * SECOND);
             lease.holder = Arc::new(crate::lease::Holder::new("host", std::process::id(), ""));
             journal.add(std::slice::from_ref(&lease)).expect("the file is writable");
-            assert!(matches!(self.store.acquire(&lease).await, Ok(Acquired::Granted { .. })));
+            assert!(matches!(self.store.acquire_one(&lease).await, Ok(Acquired::Granted { .. })));
         }
 
         let only_entry = |directory: &PathBuf| {

@@ -66,7 +66,7 @@ impl Store for OneByOne {
     crate::__forward_store!(0: info acquire renew release inspect list collect audit administer);
 
     fn supports(&self, feature: Feature) -> bool {
-        feature == Feature::FinishCancelled || self.0.supports(feature)
+        feature == Feature::FinishCancelled || feature != Feature::ManyKeys && self.0.supports(feature)
     }
 }
 

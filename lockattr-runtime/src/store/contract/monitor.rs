@@ -8,10 +8,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
-use super::health::HealthSignal;
-use crate::error::{Capability, StoreError};
-use crate::lease::Lease;
-use crate::rt::abandoned::is_abandoned;
+use super::AcquireRequest;
+use crate::error::StoreError;
+use crate::lease::{Acquired, Lease};
 use crate::rt::future::BoxFuture;
 use crate::time::Moment;
 
@@ -53,27 +52,31 @@ pub trait ServerMonitor: fmt::Debug + Send + Sync {
     fn changed_at(&self) -> Moment;
 }
 
-/// Awaits the acquisition `request`, unless a server of `leases` is in a grace period.
-pub(super) async fn gate<T: HealthSignal>(
+/// Awaits the `response` to `request`, unless a server of its leases is in a grace period.
+pub(super) async fn gate(
     monitor: Option<&dyn ServerMonitor>,
-    leases: &[Lease],
-    request: Pin<&mut impl Future<Output = Result<T, StoreError>>>,
-) -> Result<T, StoreError> {
+    request: &AcquireRequest,
+    response: Pin<&mut impl Future<Output = Result<Acquired, StoreError>>>,
+) -> Result<Acquired, StoreError> {
+    let leases = &*request.leases;
     let Some(monitor) = monitor.filter(|_| leases.iter().any(Lease::is_monitored)) else {
-        return request.await;
+        return response.await;
     };
     let is_open =
         |occasion| leases.iter().all(|lease| monitor.known_grace(lease, occasion) == Some(Duration::ZERO));
 
     if !is_open(Occasion::BeforeRequest) {
-        let checked = Box::pin(fail_during_grace(monitor, leases, Occasion::BeforeRequest)).await;
+        let checked =
+            request.scope(Box::pin(fail_during_grace(monitor, leases, Occasion::BeforeRequest))).await;
         checked.map_err(StoreError::before_request)?;
     }
-    let response = request.await?;
+    let response = response.await?;
     // The store may have reconnected since the check, or a pooler may have kept the request for another server.
-    if response.proven_capability() == Capability::Grant && !is_open(Occasion::AfterGrant) && !is_abandoned()
+    if matches!(response, Acquired::Granted { .. })
+        && !is_open(Occasion::AfterGrant)
+        && !request.abandonment.is_abandoned()
     {
-        let checked = Box::pin(fail_during_grace(monitor, leases, Occasion::AfterGrant)).await;
+        let checked = request.scope(Box::pin(fail_during_grace(monitor, leases, Occasion::AfterGrant))).await;
         checked.map_err(|error| error.partial_if(true))?;
     }
     Ok(response)

@@ -8,7 +8,6 @@ use tokio::time::{sleep, timeout};
 use super::*;
 use crate::error::format_causes;
 use crate::lease::Owner;
-use crate::rt::abandoned;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -79,13 +78,14 @@ async fn a_queue_timeout_reports_overload_only_if_other_requests_succeeded() {
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_acquisition_reports_its_response_only_if_it_was_sent() {
     let (dispatcher, priority) = (dispatcher(2), Priority::Acquisition(Owner::random()));
+    let gone = Caller { is_abandoned: true, ..Caller::default() };
     let unstarted = poll_once(request(&dispatcher, priority, SECOND));
-    assert!(!abandoned::scope(unstarted).await.unwrap_err().is_unknown());
+    assert!(!gone.scope(unstarted).await.unwrap_err().is_unknown());
 
     let [sent, queued] = [(); 2].map(|()| poll_once(request(&dispatcher, priority, SECOND)));
     sleep(SECOND / 2).await;
-    assert!(!abandoned::scope(queued).await.unwrap_err().is_unknown());
-    abandoned::scope(sent).await.unwrap();
+    assert!(!gone.scope(queued).await.unwrap_err().is_unknown());
+    gone.scope(sent).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,12 +12,12 @@ use crate::store::contract::Feature;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Verb {
-    /// `acquire`, `join` and `acquire_many`. Multiple keys count as one request if the store acquires them
+    /// `acquire`. Multiple keys count as one request if the store acquires them
     /// atomically, and as one per key otherwise.
     Acquire,
     /// `renew`.
     Renew,
-    /// `release` and `release_many`. Multiple keys are counted as for [`Acquire`](Self::Acquire).
+    /// `release`. Multiple keys are counted as for [`Acquire`](Self::Acquire).
     Release,
     /// `inspect` and `waiters`.
     Inspect,

@@ -1,6 +1,6 @@
 use super::*;
 use crate::lease::{Owner, RecordState};
-use crate::store::MemoryStore;
+use crate::store::{MemoryStore, StoreExt as _};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -19,10 +19,10 @@ async fn a_lost_response_has_an_effect_and_a_lost_request_has_none() {
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
     store.faults().once(Verb::Acquire, Fault::LoseRequest);
     store.faults().once(Verb::Acquire, Fault::Refuse);
-    assert!(store.acquire(&lease("a")).await.unwrap_err().is_unknown());
-    assert!(store.acquire(&lease("b")).await.unwrap_err().is_unknown());
-    assert!(!store.acquire(&lease("c")).await.unwrap_err().is_unknown());
-    assert!(matches!(store.acquire(&lease("d")).await, Ok(Acquired::Granted { .. })));
+    assert!(store.acquire_one(&lease("a")).await.unwrap_err().is_unknown());
+    assert!(store.acquire_one(&lease("b")).await.unwrap_err().is_unknown());
+    assert!(!store.acquire_one(&lease("c")).await.unwrap_err().is_unknown());
+    assert!(matches!(store.acquire_one(&lease("d")).await, Ok(Acquired::Granted { .. })));
     for (key, held) in [("a", true), ("b", false), ("c", false), ("d", true)] {
         assert_eq!(is_held(&store, key).await, held, "{key}");
     }
@@ -34,7 +34,7 @@ async fn a_late_request_is_applied_after_its_caller_is_cancelled() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().once(Verb::Acquire, Fault::LateRequest(LONG));
     let lease = lease("a");
-    assert!(tokio::time::timeout(LONG / 2, store.acquire(&lease)).await.is_err());
+    assert!(tokio::time::timeout(LONG / 2, store.acquire_one(&lease)).await.is_err());
     assert!(!is_held(&store, "a").await);
     assert_eq!(store.faults().late_requests_completed(), 0);
     tokio::time::sleep(LONG).await;
@@ -48,7 +48,7 @@ async fn a_late_response_does_not_delay_the_effect() {
     store.faults().once(Verb::Acquire, Fault::LateAnswer(LONG));
     let started = tokio::time::Instant::now();
     let lease = lease("a");
-    let mut request = Box::pin(store.acquire(&lease));
+    let mut request = Box::pin(store.acquire_one(&lease));
     assert!(tokio::time::timeout(LONG / 2, &mut request).await.is_err());
     assert!(is_held(&store, "a").await);
     assert!(matches!(request.await, Ok(Acquired::Granted { .. })));
@@ -60,10 +60,10 @@ async fn a_duplicate_release_does_not_affect_the_next_holder() {
     let server = FaultStore::new(MemoryStore::new());
     let store = FaultStore::new(server.clone());
     let (first, second) = (lease("a"), lease("a"));
-    store.acquire(&first).await.unwrap();
+    store.acquire_one(&first).await.unwrap();
     store.faults().once(Verb::Release, Fault::Repeat(LONG / 2));
-    assert_eq!(store.release(&first, None).await.unwrap(), Released::Released);
-    store.acquire(&second).await.unwrap();
+    assert_eq!(store.release_one(&first, None).await.unwrap(), Released::Released);
+    store.acquire_one(&second).await.unwrap();
     assert_eq!(server.faults().calls(Verb::Release), 1);
     tokio::time::sleep(LONG).await;
     assert_eq!((store.faults().calls(Verb::Release), server.faults().calls(Verb::Release)), (1, 2));
@@ -76,11 +76,11 @@ async fn a_partition_overrides_other_faults_until_healed() {
     store.faults().always(Verb::Renew, Fault::Refuse);
     store.faults().cut();
     let lease = lease("a");
-    assert!(store.acquire(&lease).await.unwrap_err().is_unknown());
+    assert!(store.acquire_one(&lease).await.unwrap_err().is_unknown());
     assert!(store.renew(&lease).await.unwrap_err().is_unknown());
     assert!(store.audit().await.is_err() && store.collect(LONG, 1).await.is_err());
     store.faults().heal();
-    assert!(store.acquire(&lease).await.is_ok());
+    assert!(store.acquire_one(&lease).await.is_ok());
     assert!(matches!(store.renew(&lease).await, Ok(Renewed::Renewed { .. })));
 }
 
@@ -89,7 +89,7 @@ async fn a_hanging_request_is_never_applied() {
     let store = FaultStore::new(MemoryStore::new());
     store.faults().cut_with(Fault::Hang);
     let lease = lease("a");
-    assert!(tokio::time::timeout(LONG, store.acquire(&lease)).await.is_err());
+    assert!(tokio::time::timeout(LONG, store.acquire_one(&lease)).await.is_err());
     assert!(!is_held(&store, "a").await);
 }
 

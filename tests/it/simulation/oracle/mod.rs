@@ -11,9 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Forced, Lease, Owner, Released, Renewed, Waiting,
-};
+use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Owner, Released, Renewed, Waiting};
+use lockattr::store::custom::TakenReason;
 use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -129,7 +128,7 @@ impl Oracle {
         let response =
             expect_ready(self.store.join(lease, Waiting::new(watch_id, waiting.asked, waiting.stays)));
         match response {
-            Ok(Acquired::Granted { token, remaining }) => self.record_grant(lease, token, remaining),
+            Ok(Acquired::Granted { token, remaining, .. }) => self.record_grant(lease, token, remaining),
             Ok(Acquired::Taken { queued: true, .. }) => {
                 self.model().queued.insert(lease.owner, (lease.clone(), waiting.watch));
             }
@@ -172,13 +171,9 @@ impl Oracle {
         }
 
         let mut response = if self.should_falsify_response() {
-            Ok(Acquired::Taken {
-                remaining: lease.ttl,
-                holder: Some(Arc::clone(&lease.holder)),
-                queued: false,
-            })
+            Ok(Acquired::taken(lease.ttl, Some(Arc::clone(&lease.holder)), TakenReason::Busy))
         } else {
-            expect_ready(self.store.acquire(&request))
+            expect_ready(self.store.acquire_one(&request))
         };
         if self.bug == Some(InjectedBug::TokensRestart)
             && let Ok(Acquired::Granted { token, .. }) = &mut response
@@ -186,23 +181,23 @@ impl Oracle {
             *token = FencingToken::new(self.request_count() % 7);
         }
 
-        if let Ok(Acquired::Granted { token, remaining }) = response {
+        if let Ok(Acquired::Granted { token, remaining, .. }) = response {
             self.record_grant(lease, token, remaining);
         }
         self.record_request(|| format!("acquire {} for {}: {response:?}", lease.key, op_of(lease)));
         response
     }
 
-    pub(super) fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
+    pub(super) fn acquire_many(&self, leases: &[Lease]) -> Result<Acquired, StoreError> {
         let response = expect_ready(self.store.acquire_many(leases));
         match &response {
-            Ok(AcquiredMany::Granted { tokens, remaining }) => {
-                for (lease, token) in leases.iter().zip(tokens) {
-                    self.record_grant(lease, *token, *remaining);
+            Ok(granted @ Acquired::Granted { remaining, .. }) => {
+                for (lease, token) in leases.iter().zip(granted.tokens()) {
+                    self.record_grant(lease, token, *remaining);
                 }
             }
             // The store has released what an earlier attempt of the same owner held.
-            Ok(AcquiredMany::Taken { .. } | AcquiredMany::Spent { .. }) => {
+            Ok(Acquired::Taken { .. } | Acquired::Spent) => {
                 for lease in leases {
                     self.record_release(lease, None, LeaseEnd::RolledBack);
                 }
@@ -260,8 +255,11 @@ impl Oracle {
                 .exclusive_lease(&lease.key)
                 .is_some_and(|last| last.expires_at <= self.clock.oracle_time());
 
-        let response =
-            if is_lost { Ok(Released::NotHeld) } else { expect_ready(self.store.release(&request, kept)) };
+        let response = if is_lost {
+            Ok(Released::NotHeld)
+        } else {
+            expect_ready(self.store.release_one(&request, kept))
+        };
         match response {
             Ok(Released::Released) => {
                 self.record_release(lease, keep, LeaseEnd::Released);
@@ -281,8 +279,8 @@ impl Oracle {
         &self,
         leases: &[Lease],
         keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        leases.iter().map(|lease| self.release(lease, keep)).collect()
+    ) -> Result<Released, StoreError> {
+        leases.iter().try_fold(Released::Released, |worst, lease| Ok(worst.max(self.release(lease, keep)?)))
     }
 
     pub(super) fn force_release(&self, key: &str, token: FencingToken) -> Result<Forced, StoreError> {

@@ -51,7 +51,7 @@ impl Oracle {
             }
             Some(InjectedBug::PauseClearsOwner) if last.expires_at <= self.clock.oracle_time() => {
                 let lease = Lease::new(key, last.owner, Duration::from_secs(1));
-                let _ = expect_ready(self.store.release(&lease, None));
+                let _ = expect_ready(self.store.release_one(&lease, None));
             }
             _ => {}
         }

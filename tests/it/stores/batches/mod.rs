@@ -11,6 +11,7 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, Holder, Lease, RecordState, Released, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::doc;
 use sqlx::Executor as _;
 use tokio::io::{self, AsyncReadExt as _, AsyncWriteExt as _};
@@ -73,7 +74,7 @@ async fn run_concurrently<F: Future>(calls: impl Iterator<Item = F>) -> Vec<F::O
 }
 
 async fn count_granted(store: &impl Store, leases: &[Lease]) -> usize {
-    let all = run_concurrently(leases.iter().map(|lease| store.acquire(lease))).await;
+    let all = run_concurrently(leases.iter().map(|lease| store.acquire_one(lease))).await;
     all.iter().filter(|response| matches!(response, Ok(Acquired::Granted { .. }))).count()
 }
 
@@ -85,7 +86,7 @@ async fn count_renewed(store: &impl Store, leases: &[Lease]) -> usize {
 }
 
 async fn count_released(store: &impl Store, leases: &[Lease]) -> usize {
-    let all = run_concurrently(leases.iter().map(|lease| store.release(lease, None))).await;
+    let all = run_concurrently(leases.iter().map(|lease| store.release_one(lease, None))).await;
     all.iter().filter(|response| matches!(response, Ok(Released::Released))).count()
 }
 
@@ -148,7 +149,7 @@ async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &Prox
         lease.is_success = n % 4 < 2;
     }
     let count_with = async |leases: &[Lease], expected: Released| {
-        let calls = leases.iter().enumerate().map(|(n, lease)| store.release(lease, Some(keep(n))));
+        let calls = leases.iter().enumerate().map(|(n, lease)| store.release_one(lease, Some(keep(n))));
         let responses = run_concurrently(calls).await;
         responses.into_iter().map(Result::unwrap).filter(|response| *response == expected).count()
     };
@@ -170,7 +171,7 @@ async fn assert_minimum_holds_are_batched(store: &impl Store, proxy_state: &Prox
 
 async fn a_lost_response_is_unknown(store: &impl Store, proxy_state: &ProxyState) {
     proxy_state.drops_requests.store(true, SeqCst);
-    let all = run_concurrently(leases("lost", 20).iter().map(|lease| store.acquire(lease))).await;
+    let all = run_concurrently(leases("lost", 20).iter().map(|lease| store.acquire_one(lease))).await;
     assert!(all.iter().all(|response| response.as_ref().is_err_and(StoreError::is_unknown)), "{all:?}");
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
-use lockattr::lease::{AcquiredMany, Mode, Owner};
+use lockattr::lease::{Acquired, Mode, Owner};
 use lockattr::store::custom::ListRequest;
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::PgPool;
 
 use super::*;
@@ -35,7 +36,7 @@ pub(super) fn request(keys: &[impl AsRef<str>]) -> Vec<Lease> {
 }
 
 async fn is_granted(store: &PostgresStore, leases: &[Lease]) -> bool {
-    matches!(store.acquire_many(leases).await.unwrap(), AcquiredMany::Granted { .. })
+    matches!(store.acquire_many(leases).await.unwrap(), Acquired::Granted { .. })
 }
 
 async fn held_keys(store: &PostgresStore, prefix: &str) -> BTreeSet<Arc<str>> {
@@ -50,10 +51,9 @@ async fn a_lone_call_takes_two_requests() {
         let mut pair = request(&["lone b", "lone a"]);
         pair[0].tokens = 5;
         proxy.requests.store(0, SeqCst);
-        let AcquiredMany::Granted { tokens, .. } = store.acquire_many(&pair).await.unwrap() else {
-            panic!("the keys are free")
-        };
-        assert_eq!(store.release_many(&pair, keep).await.unwrap(), [Released::Released; 2]);
+        let tokens = store.acquire_many(&pair).await.unwrap().tokens();
+        assert_eq!(tokens.len(), 2);
+        assert_eq!(store.release_many(&pair, keep).await.unwrap(), Released::Released);
         assert_eq!(proxy.requests.load(SeqCst), 2);
         for (lease, first) in pair.iter().zip(tokens) {
             let record = store.inspect(&lease.key).await.unwrap().unwrap();
@@ -71,9 +71,9 @@ async fn disjoint_pairs_are_batched() {
         let pairs: Vec<_> = (0..KEYS).map(|n| request(&[format!("from{n}"), format!("to{n}")])).collect();
         let count = |all: Vec<bool>| all.into_iter().filter(|is| *is).count();
         let release = |expected: Released| {
-            let calls = pairs.iter().map(move |pair| {
-                store.release_many(pair, None).map(move |all| all.unwrap() == [expected; 2])
-            });
+            let calls = pairs
+                .iter()
+                .map(move |pair| store.release_many(pair, None).map(move |all| all.unwrap() == expected));
             run_concurrently(calls).map(count)
         };
         assert_eq!(proxy.assert_batched(release(Released::NotHeld)).await, KEYS);
@@ -105,7 +105,7 @@ async fn a_rejection_writes_nothing() {
     let Fixture { store, proxy, pool, .. } = &Fixture::start().await;
     let first = request(&["no free", "no held"]);
     assert!(is_granted(store, &first).await);
-    store.release(&first[0], None).await.unwrap();
+    store.release_one(&first[0], None).await.unwrap();
     // A row lock changes `xmax`.
     let versions = "select concat_ws(' ', lock_key, xmin, xmax) from lockattr_lock where lock_key like '@@@@@@no %' order by 1";
     let versions = async || sqlx::query_scalar::<_, String>(versions).fetch_all(pool).await.unwrap();
@@ -169,7 +169,7 @@ async fn a_locked_row_stops_its_whole_request() {
     assert!(!store.release_many(&pair, None).await.unwrap_err().is_unknown());
     assert_eq!(held_keys(store, "row").await.len(), 2);
     transaction.rollback().await.unwrap();
-    assert_eq!(store.release_many(&pair, None).await.unwrap(), [Released::Released; 2]);
+    assert_eq!(store.release_many(&pair, None).await.unwrap(), Released::Released);
     let _transaction = lock_row().await;
     assert!(!store.acquire_many(&request(&["row a", "row b", "row c"])).await.unwrap_err().is_unknown());
     assert_eq!(held_keys(store, "row").await.len(), 0);
@@ -183,7 +183,6 @@ async fn a_cancellation_leaks_no_key() {
         tokio::time::timeout(Duration::from_millis(n % 10), store.acquire_many(&pair)).await.ok();
         store.release_many(&pair, None).await.unwrap()
     };
-    let releases = futures_util::future::join_all((0..200).map(cancel)).await;
-    assert!(releases.iter().all(|pair| pair[0] == pair[1]), "{releases:?}");
+    futures_util::future::join_all((0..200).map(cancel)).await;
     assert_eq!(held_keys(store, "cancelled").await.len(), 0);
 }

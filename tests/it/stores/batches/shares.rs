@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use futures_util::future::join_all;
 use lockattr::lease::{Mode, Owner};
+use lockattr::store::custom::AcquireRequest;
 use lockattr::store::{Feature, MemoryStore};
 use sqlx::postgres::PgListener;
 use sqlx::{AssertSqlSafe, PgPool};
@@ -63,9 +64,10 @@ impl Store for Spy {
         !matches!(feature, Feature::FinishCancelled | Feature::Waitlist) && self.0.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
         self.1.get_or_init(|| lease.clone());
-        self.0.acquire(lease).await
+        self.0.acquire_one(lease).await
     }
 }
 
@@ -108,11 +110,13 @@ impl Step {
     /// Returns the kind of the response, and the token of a grant.
     async fn send(&self, store: &PostgresStore) -> (String, Option<u64>) {
         match self {
-            Self::Join(lease) => match store.acquire(lease).await.unwrap() {
+            Self::Join(lease) => match store.acquire_one(lease).await.unwrap() {
                 Acquired::Granted { token, .. } => ("Granted".to_owned(), Some(token.get())),
                 other => (format!("{other:?}").split(' ').take(1).collect(), None),
             },
-            Self::Leave(lease, keep) => (format!("{:?}", store.release(lease, *keep).await.unwrap()), None),
+            Self::Leave(lease, keep) => {
+                (format!("{:?}", store.release_one(lease, *keep).await.unwrap()), None)
+            }
         }
     }
 }

@@ -8,13 +8,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use lockattr::conformance::{cases, run};
-use lockattr::lease::{
-    Acquired, AcquiredMany, Forced, Lease, Record, RecordState, Released, Renewed, Waiting,
-};
-use lockattr::store::custom::{AdminAction, Administered, StoreInfo};
+use lockattr::lease::{Acquired, Forced, Lease, Record, RecordState, Released, Renewed};
+use lockattr::store::custom::{AcquireRequest, AdminAction, Administered, ReleaseRequest, StoreInfo};
 use lockattr::store::{
     Audit, Feature, MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Watch,
 };
+use lockattr_runtime::store::StoreExt as _;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -94,11 +93,14 @@ impl Store for Broken {
         }
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let ([lease], None) = (&*request.leases, request.waiting) else {
+            return self.0.acquire(request).await;
+        };
         if self.1 == Fault::FailsAlways {
             return Err(StoreError::refused("the table is missing"));
         }
-        let mut response = self.0.acquire(&self.apply_fault(lease)).await?;
+        let mut response = self.0.acquire_one(&self.apply_fault(lease)).await?;
         if self.1 == Fault::ReportsFullTtl
             && let Acquired::Granted { remaining, .. } = &mut response
             && let Some(RecordState::Held { age, .. }) =
@@ -108,10 +110,6 @@ impl Store for Broken {
             *remaining += age.saturating_sub(Duration::from_millis(10));
         }
         Ok(response)
-    }
-
-    async fn join(&self, lease: &Lease, waiting: Waiting) -> Result<Acquired, StoreError> {
-        self.0.join(lease, waiting).await
     }
 
     async fn waitlist(&self, lease: &Lease, request: WaitlistRequest) -> Result<WaitlistStatus, StoreError> {
@@ -127,34 +125,23 @@ impl Store for Broken {
             let (store, lease) = (self.0.clone(), lease.clone());
             tokio::spawn(async move {
                 tokio::time::sleep(lease.ttl).await;
-                store.release(&lease, None).await
+                store.release_one(&lease, None).await
             });
         }
         Ok(response)
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let ([lease], keep) = (&*request.leases, request.keep) else { return self.0.release(request).await };
         if self.1 == Fault::RejectsExpiredRelease && self.is_free(&lease.key).await {
             return Ok(Released::NotHeld);
         }
         let mut lease = lease.clone();
         lease.is_unused &= self.1 != Fault::WastesWindows;
         lease.is_success &= !matches!(self.1, Fault::ForgetsLateSuccess | Fault::LacksLateSuccessSupport);
-        let response = self.0.release(&lease, keep).await?;
+        let response = self.0.release_one(&lease, keep).await?;
         let is_wrong = self.1 == Fault::ReportsOvertakenAsReleased && response == Released::NotHeld;
         Ok(if is_wrong { Released::AlreadyReleased } else { response })
-    }
-
-    async fn acquire_many(&self, leases: &[Lease]) -> Result<AcquiredMany, StoreError> {
-        self.0.acquire_many(leases).await
-    }
-
-    async fn release_many(
-        &self,
-        leases: &[Lease],
-        keep: Option<Duration>,
-    ) -> Result<Vec<Released>, StoreError> {
-        self.0.release_many(leases, keep).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {

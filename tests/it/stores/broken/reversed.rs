@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, Lease, Released};
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, TakenReason};
 use lockattr::store::{Feature, MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
+use lockattr_runtime::store::StoreExt as _;
 
 /// Longer than the conformance suite allows a turn before it suspects a slow machine.
 const TURN: Duration = Duration::from_millis(150);
@@ -46,20 +48,22 @@ impl Store for Reversed {
         feature == Feature::Waitlist
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
         if self.number > 0 {
             self.last_attempts.lock().unwrap().insert(self.number, Instant::now());
             tokio::time::sleep(TURN).await;
             if !self.is_newest_waiter() {
-                return Ok(Acquired::taken(Duration::ZERO, None));
+                return Ok(Acquired::taken(Duration::ZERO, None, TakenReason::Busy));
             }
         }
-        self.inner.acquire(lease).await
+        self.inner.acquire_one(lease).await
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let (lease, keep) = (request.lease()?, request.keep);
         self.last_attempts.lock().unwrap().remove(&self.number);
-        self.inner.release(lease, keep).await
+        self.inner.release_one(lease, keep).await
     }
 
     /// Enters a waiter, but never tells it its position.

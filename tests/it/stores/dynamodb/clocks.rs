@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner, Renewed};
 use lockattr::store::{DynamoDbStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::gateway::{Gateway, Response};
 use super::new_key;
@@ -22,7 +23,7 @@ fn set_date(gateway: &Gateway, start: Timestamp, seconds: i64) {
 
 /// Whether a process that has never seen `key` acquires it at its first attempt.
 async fn newcomer_enters(gateway: &Gateway, key: &str) -> bool {
-    matches!(open(gateway).await.acquire(&lease(key)).await.unwrap(), Acquired::Granted { .. })
+    matches!(open(gateway).await.acquire_one(&lease(key)).await.unwrap(), Acquired::Granted { .. })
 }
 
 #[tokio::test]
@@ -69,7 +70,7 @@ async fn a_grant_after_a_freeze_is_not_born_expired() {
         gateway.play(move |request| {
             Some(request.forward()).filter(|_| !loses_reply || request.action != "PutItem")
         });
-        thawed.release(&before, None).await.unwrap();
+        thawed.release_one(&before, None).await.unwrap();
 
         set_date(&gateway, Timestamp::now(), 90);
         must_acquire(&thawed, &lease(&key)).await;
@@ -118,7 +119,7 @@ async fn a_read_after_a_freeze_does_not_shorten_a_minimum_hold() {
 
     set_date(&gateway, start, 35);
     thawed.inspect(&held.key).await.unwrap();
-    thawed.release(&held, Some(Duration::from_secs(60))).await.unwrap();
+    thawed.release_one(&held, Some(Duration::from_secs(60))).await.unwrap();
     assert!(!newcomer_enters(&gateway, &held.key).await);
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use lockattr::etcd_client::{Client, ConnectOptions};
 use lockattr::lease::Renewed;
 use lockattr::store::{EtcdOptions, EtcdStore, Store as _, StoreError, Wake, Watch};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -94,8 +95,8 @@ async fn expect_wakeup(watch: &mut Watch, releaser: &EtcdStore, key: &str) {
     let keep_releasing = async {
         loop {
             let job = lease(key);
-            eventually(async || releaser.acquire(&job).await).await;
-            eventually(async || releaser.release(&job, None).await).await;
+            eventually(async || releaser.acquire_one(&job).await).await;
+            eventually(async || releaser.release_one(&job, None).await).await;
             sleep(Duration::from_millis(100)).await;
         }
     };
@@ -117,7 +118,7 @@ async fn renewals_and_wakeups_leave_a_member_that_is_cut_off() {
     let (address, _) = cluster.balancer(1).await;
     let holder = connect(address).await;
     let job = lease("job");
-    eventually(async || holder.acquire(&job).await).await;
+    eventually(async || holder.acquire_one(&job).await).await;
 
     // This store sends no requests, so its watch has to reconnect by itself.
     let mut watch = connect(address).await.watch().unwrap();

@@ -7,6 +7,7 @@ use lockattr::etcd_client::Client;
 use lockattr::lease::{Acquired, Lease, Owner, RecordState};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{EtcdStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::proxy::{Omit, Proxy};
 use crate::servers::{Server, etcd::Etcd};
@@ -33,11 +34,11 @@ async fn a_held_key_is_not_granted_when_reads_omit_the_lease() {
         let (_server, proxy) = start(omit);
         let (held, other) = (lease(), connect(&proxy).await);
         must_acquire(&connect(&proxy).await, &held).await;
-        let second = other.acquire(&lease()).await.unwrap();
+        let second = other.acquire_one(&lease()).await.unwrap();
         assert!(matches!(second, Acquired::Taken { .. }), "{omit:?}: {second:?}");
         assert!(matches!(other.inspect("job").await.unwrap().unwrap().state, RecordState::Held { .. }));
         assert_eq!(other.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
-        other.release(&held, None).await.unwrap();
+        other.release_one(&held, None).await.unwrap();
         must_acquire(&other, &lease()).await;
     }
 }
@@ -58,14 +59,14 @@ async fn the_self_test_catches_a_server_on_which_held_keys_look_free() {
 async fn a_held_record_without_its_value_is_an_error() {
     let (_server, proxy) = start(Omit::Values);
     must_acquire(&connect(&proxy).await, &lease()).await;
-    let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
+    let error = connect(&proxy).await.acquire_one(&lease()).await.unwrap_err();
     assert!(error_cause(&error).contains("did not write"), "{error:?}");
 }
 
 #[tokio::test]
 async fn nothing_is_acquired_without_a_lease_for_its_marker() {
     let (_server, proxy) = start(Omit::GrantedIds);
-    let error = connect(&proxy).await.acquire(&lease()).await.unwrap_err();
+    let error = connect(&proxy).await.acquire_one(&lease()).await.unwrap_err();
     assert!(error_cause(&error).contains("did not grant a lease"), "{error:?}");
 }
 
@@ -77,8 +78,8 @@ async fn a_minimum_hold_ends_although_etcd_extends_its_lease() {
     let (store, held, keep) = (connect(&proxy).await, lease(), Duration::from_secs(3));
     let started = Instant::now();
     must_acquire(&store, &held).await;
-    store.release(&held, Some(keep)).await.unwrap();
-    while !matches!(connect(&proxy).await.acquire(&lease()).await.unwrap(), Acquired::Granted { .. }) {
+    store.release_one(&held, Some(keep)).await.unwrap();
+    while !matches!(connect(&proxy).await.acquire_one(&lease()).await.unwrap(), Acquired::Granted { .. }) {
         assert!(started.elapsed() < Duration::from_secs(25), "the hold does not end");
         for lease in client.leases().await.unwrap().leases() {
             // The lease of the released lock may be gone by now.

@@ -16,6 +16,7 @@ use lockattr::etcd_client::{
 };
 use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
 use lockattr::store::{EtcdOptions, EtcdStore, Level, Store};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -135,7 +136,7 @@ async fn a_mirrored_record_expires() {
 async fn a_holder_whose_marker_is_removed_loses_the_key() {
     let server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let (store, held) = (store(&server.url()).await, lease("job"));
-    store.acquire(&held).await.unwrap();
+    store.acquire_one(&held).await.unwrap();
     let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     for lease in client.lease_client().leases().await.unwrap().leases() {
         client.lease_client().revoke(lease.id()).await.unwrap();
@@ -144,8 +145,8 @@ async fn a_holder_whose_marker_is_removed_loses_the_key() {
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
     // A release leaves only the record, and no etcd lease.
     let next = Lease::new("job", Owner::random(), TTL * 30);
-    assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
-    store.release(&next, None).await.unwrap();
+    assert!(matches!(store.acquire_one(&next).await.unwrap(), Acquired::Granted { .. }));
+    store.release_one(&next, None).await.unwrap();
     let started = Instant::now();
     while !client.lease_client().leases().await.unwrap().leases().is_empty() {
         assert!(started.elapsed() < next.ttl / 2, "a lease stays behind");
@@ -161,9 +162,10 @@ async fn a_full_database_is_reported_with_the_setting_that_prevents_it() {
     common::must_acquire(&store, &held).await;
     let mut client = Client::connect([server.endpoint.address().to_string()], None).await.unwrap();
     while client.put("old", vec![0; 500_000], None).await.is_ok() {}
-    for error in
-        [store.acquire(&lease("other")).await.unwrap_err(), store.release(&held, None).await.unwrap_err()]
-    {
+    for error in [
+        store.acquire_one(&lease("other")).await.unwrap_err(),
+        store.release_one(&held, None).await.unwrap_err(),
+    ] {
         assert!(common::error_cause(&error).contains("`--auto-compaction-retention=1`"), "{error:?}");
     }
     // The remedy that the error suggests works.
@@ -215,7 +217,7 @@ async fn users_need_their_password_and_permission_for_the_directory() {
     let elsewhere = EtcdStore::connect(&format!("etcd://ann:hunter2%3A%40@{address}/elsewhere")).await;
     assert!(permanent_error(elsewhere).contains("permission denied"));
     root_client(address).await.auth_client().user_revoke_role("ann", "locks").await.unwrap();
-    let error = locks.acquire(&lease("job")).await.unwrap_err();
+    let error = locks.acquire_one(&lease("job")).await.unwrap_err();
     assert!(error.is_lasting() && common::error_cause(&error).contains("permission denied"), "{error:?}");
 }
 
@@ -252,7 +254,7 @@ async fn leases_outlive_a_change_of_users() {
     common::must_acquire(&store, &held).await;
     root_client(address).await.user_add("bob", "hunter2", None).await.unwrap();
     assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
-    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&held, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]
@@ -263,7 +265,7 @@ async fn credentials_can_be_deployed_before_authentication_is_enabled() {
     common::must_acquire(&store, &held).await;
     enable_auth(address).await;
     assert!(matches!(store.renew(&held).await.unwrap(), Renewed::Renewed { .. }));
-    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&held, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]

@@ -150,7 +150,7 @@ impl<S: Store> Clients<'_, S> {
         let mut other = lease("no token", 2, Mode::Shared);
         other.token_floor = Some(MAX_TOKEN);
         let own = lease("no token", 3, Mode::Shared);
-        let (response, _) = self.gate.delay(self.delayed.acquire(&own), self.acquire(&other)).await;
+        let (response, _) = self.gate.delay(self.delayed.acquire_one(&own), self.acquire(&other)).await;
         let error = response.unwrap_err();
         assert!(error_cause(&error).contains("2^53"), "{error:?}");
         // The client also rejects a token that the server has issued, so the error alone proves nothing.
@@ -206,7 +206,7 @@ impl<S: Store> Clients<'_, S> {
     }
 
     pub(super) async fn release(&self, lease: &Lease) {
-        assert_eq!(self.direct.release(lease, None).await.unwrap(), Released::Released, "{}", lease.key);
+        assert_eq!(self.direct.release_one(lease, None).await.unwrap(), Released::Released, "{}", lease.key);
     }
 
     pub(super) async fn holders(&self, key: &str) -> Vec<u32> {
@@ -224,8 +224,9 @@ impl Clients<'_, RedisStore> {
     pub(super) async fn a_minimum_hold_stops_a_renewal(&self) {
         let [own, _] = self.start_group("kept", Mode::Shared).await;
         let group = Lease::new("kept", group_owner(&own), HOUR);
-        let keep =
-            async { assert_eq!(self.direct.release(&group, Some(HOUR)).await.unwrap(), Released::Released) };
+        let keep = async {
+            assert_eq!(self.direct.release_one(&group, Some(HOUR)).await.unwrap(), Released::Released)
+        };
         assert_eq!(self.delay(Request::Renew, &own, keep).await, "Lost");
     }
 }

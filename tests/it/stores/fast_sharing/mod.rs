@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, Holder, Lease, Mode, Owner, RecordState};
+use lockattr::lease::{Acquired, Holder, Lease, Mode, Owner, RecordState};
 use lockattr::store::{MemoryStore, PostgresStore, RedisStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
@@ -96,12 +97,12 @@ enum Request {
 /// Returns the kind of the response, and the token of a grant.
 async fn send(store: &impl Store, request: Request, lease: &Lease) -> (String, Option<u64>) {
     let (text, token) = match request {
-        Request::Acquire => match store.acquire(lease).await.unwrap() {
+        Request::Acquire => match store.acquire_one(lease).await.unwrap() {
             Acquired::Granted { token, .. } => ("Granted".to_owned(), Some(token.get())),
             other => (format!("{other:?}"), None),
         },
         Request::Renew => (format!("{:?}", store.renew(lease).await.unwrap()), None),
-        Request::Release(keep) => (format!("{:?}", store.release(lease, keep).await.unwrap()), None),
+        Request::Release(keep) => (format!("{:?}", store.release_one(lease, keep).await.unwrap()), None),
     };
     (text.split(' ').next().unwrap().to_owned(), token)
 }
@@ -197,7 +198,7 @@ async fn assert_no_conflicts(
         for key in ["a", "b"] {
             let other = reader(key);
             highest = send(direct, Request::Acquire, &other).await.1.unwrap_or(highest);
-            direct.release(&other, None).await.unwrap();
+            direct.release_one(&other, None).await.unwrap();
         }
         highest
     };
@@ -214,11 +215,12 @@ async fn assert_no_conflicts(
 
     let mut both = [reader("a"), reader("b")];
     both[1].owner = both[0].owner;
-    let (AcquiredMany::Granted { tokens, .. }, Some(highest)) =
+    let (granted @ Acquired::Granted { .. }, Some(highest)) =
         gate.delay(async { delayed.acquire_many(&both).await.unwrap() }, churn()).await
     else {
         panic!("the keys were not granted");
     };
+    let tokens = granted.tokens();
     assert!(tokens[1].get() > highest && gate.writes.load(SeqCst) == writes_for_two_keys, "{tokens:?}");
     for (lease, token) in both.iter().zip(tokens) {
         assert_eq!(send(direct, Request::Acquire, lease).await.1, Some(token.get()));

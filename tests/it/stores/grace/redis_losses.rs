@@ -138,7 +138,7 @@ struct Wrapper(RedisStore);
 
 /// The methods that the manual has always listed.
 impl Store for Wrapper {
-    lockattr::forward_store!(0: info supports acquire acquire_many join waitlist watch renew release release_many
+    lockattr::forward_store!(0: info supports acquire waitlist watch renew release
         inspect list collect estimate_usage audit close_idle_connections waiters administer);
 }
 

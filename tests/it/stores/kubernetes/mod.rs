@@ -11,6 +11,7 @@ mod throttling;
 
 use lockattr::Locker;
 use lockattr::store::{KubernetesStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{error_cause, lease, must_acquire};
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
@@ -72,6 +73,6 @@ async fn lease_names_and_the_location_are_stable() {
 async fn the_lease_of_another_program_is_not_overwritten() {
     let foreign = "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: { name: foreign.k }\nspec: { holderIdentity: go }";
     kubectl(&server(), "create -n locks --validate=false -f -", foreign).unwrap();
-    let error = open_store("foreign".to_owned()).await.acquire(&lease("k")).await.unwrap_err();
+    let error = open_store("foreign".to_owned()).await.acquire_one(&lease("k")).await.unwrap_err();
     assert!(error_cause(&error).contains("lockattr did not write"), "{error:?}");
 }

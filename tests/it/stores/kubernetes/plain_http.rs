@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
 use lockattr::store::{KubernetesStore, Store as _};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::responses::listen;
 use crate::stores::common::{error_cause, lease, permanent_error};
@@ -50,7 +51,7 @@ async fn a_403_and_the_audit_mention_credentials_only_if_some_were_withheld() {
         for (user, is_withheld) in [("token: hunter2", true), ("", false)] {
             let routes = Router::new().route("/readyz", get(move || async move { readiness }));
             let store = connect(REMOTE, user, routes.fallback(async || StatusCode::FORBIDDEN)).await.unwrap();
-            let cause = error_cause(&store.acquire(&lease("k")).await.unwrap_err());
+            let cause = error_cause(&store.acquire_one(&lease("k")).await.unwrap_err());
             assert_eq!(cause.contains(ADVICE), is_withheld, "{cause}");
             let findings = store.audit().await.unwrap().findings;
             assert_eq!(findings.iter().any(|finding| finding.text.contains(ADVICE)), is_withheld);

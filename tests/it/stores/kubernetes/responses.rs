@@ -4,6 +4,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use lockattr::LockError;
 use lockattr::store::{KubernetesStore, Level, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use crate::stores::common::{error_cause, lease, permanent_error};
 
@@ -60,7 +61,7 @@ async fn a_403_is_permanent_only_once_the_server_is_ready() {
     for readiness in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR, StatusCode::OK] {
         let routes = axum::Router::new().route("/readyz", get(move || async move { readiness }));
         let store = serve(routes.fallback(async || StatusCode::FORBIDDEN)).await.unwrap();
-        let error = store.acquire(&lease("k")).await.unwrap_err();
+        let error = store.acquire_one(&lease("k")).await.unwrap_err();
         assert_eq!(error.is_lasting(), readiness == StatusCode::OK, "{readiness}: {}", error_cause(&error));
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner};
 use lockattr::store::Store;
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{open_store, server};
 use crate::servers::kubernetes::kubectl;
@@ -46,7 +47,7 @@ async fn a_renewing_holder_without_managed_fields_keeps_its_lock() {
     clear_managed_fields("renewing.job");
     let started = Instant::now();
     while started.elapsed() < ttl * 2 {
-        let response = open().await.acquire(&lease("job")).await.unwrap();
+        let response = open().await.acquire_one(&lease("job")).await.unwrap();
         assert!(matches!(response, Acquired::Taken { .. }) && guard.is_held(), "{response:?}");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

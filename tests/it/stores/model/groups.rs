@@ -5,6 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use lockattr::lease::{Acquired, Holder, Mode, RecordState, Released, Renewed};
+use lockattr::store::custom::TakenReason;
 
 use super::reference::{HolderId, Model, ModelRecord, Request, ms, token};
 
@@ -105,7 +106,7 @@ impl Model {
                 return if is_expired {
                     Acquired::Spent
                 } else {
-                    Acquired::Granted { token: token(slot.token), remaining }
+                    Acquired::granted(token(slot.token), remaining)
                 };
             }
             if group.former_owners.contains(&request.owner) {
@@ -115,10 +116,9 @@ impl Model {
             let left: Vec<_> =
                 group.slots.iter().map(|slot| slot.free_at(request.lock_delay).saturating_sub(now)).collect();
             let occupied: Vec<_> = left.into_iter().filter(|left| *left > 0).collect();
-            let held =
-                |left| Acquired::Taken { remaining: ms(left), holder: group.any_holder(), queued: false };
+            let held = |left| Acquired::taken(ms(left), group.any_holder(), TakenReason::Busy);
             if !occupied.is_empty() && (group.mode == Mode::Shared) != (mode == Mode::Shared) {
-                return Acquired::OtherMode { mode: group.mode, holder: group.any_holder() };
+                return Acquired::other_mode(group.mode, group.any_holder());
             }
             if group.blocked_until > now {
                 return held(group.blocked_until - now);
@@ -159,7 +159,7 @@ impl Model {
         (record.group, record.token, record.granted_at) = (Some(group), last, now);
         record.sync_with_group(now, wall);
         self.records.insert(request.key, record);
-        Acquired::Granted { token: token(first), remaining: ms(request.ttl) }
+        Acquired::granted(token(first), ms(request.ttl))
     }
 
     pub(super) fn renew_shared(&mut self, request: &Request) -> Renewed {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lockattr::Moment;
 use lockattr::lease::{Lease, Mode, Owner, RecordState};
-use lockattr::store::custom::ListRequest;
+use lockattr::store::custom::{Acquired, ListRequest, TakenReason};
 use lockattr::store::{MemoryStore, Store};
 use lockattr_runtime::store::StoreExt as _;
 use proptest::prelude::*;
@@ -119,18 +119,21 @@ async fn check<S: Store>(store: &S, passed: &AtomicU64, modes: Vec<Mode>, ops: &
     for op in ops {
         match op {
             Op::Acquire(request) => {
-                assert_eq!(store.acquire(&lease(request)).await.unwrap(), reference.acquire(request));
+                assert_eq!(
+                    decision(store.acquire_one(&lease(request)).await.unwrap()),
+                    reference.acquire(request)
+                );
             }
             Op::AcquireBoth(request) => {
                 let requests = [Request { key: 0, ..request.clone() }, Request { key: 1, ..request.clone() }];
                 let response = store.acquire_many(&requests.each_ref().map(lease)).await.unwrap();
-                assert_eq!(response, reference.acquire_both(&requests));
+                assert_eq!(decision(response), reference.acquire_both(&requests));
             }
             Op::Renew(request) => {
                 assert_eq!(store.renew(&lease(request)).await.unwrap(), reference.renew(request));
             }
             Op::Release(request, keep) => {
-                let response = store.release(&lease(request), keep.map(ms)).await.unwrap();
+                let response = store.release_one(&lease(request), keep.map(ms)).await.unwrap();
                 assert_eq!(response, reference.release(request, *keep));
             }
             Op::Force { key, behind } => {
@@ -185,5 +188,19 @@ proptest! {
             let store = options.open(directory.path().join("locks.db")).await.unwrap();
             check(&store, &passed, modes, &ops).await;
         });
+    }
+}
+
+/// Removes the details that do not decide who gets a key. The reference has none.
+fn decision(response: Acquired) -> Acquired {
+    match response {
+        Acquired::Granted { remaining, .. } => {
+            let grants = response.tokens().into_iter().map(|token| Acquired::granted(token, remaining));
+            grants.reduce(Acquired::and).unwrap()
+        }
+        Acquired::Taken { index, remaining, holder, queued, .. } => {
+            Acquired::taken(remaining, holder, TakenReason::Busy).with_index(index).with_queued(queued)
+        }
+        response => response,
     }
 }

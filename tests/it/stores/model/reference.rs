@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, AcquiredMany, FencingToken, Forced, Mode, RecordState, Released, Renewed};
+use lockattr::lease::{Acquired, FencingToken, Forced, Mode, RecordState, Released, Renewed};
+use lockattr::store::custom::TakenReason;
 
 use super::EPOCH;
 use super::groups::Group;
@@ -57,7 +58,7 @@ impl ModelRecord {
         let left = self.expires_at.unwrap_or(0).saturating_sub(now);
         if self.holder == me && left > 0 {
             let token = token(self.token + 1 - u64::from(request.tokens));
-            return Some(Acquired::Granted { token, remaining: ms(left) });
+            return Some(Acquired::granted(token, ms(left)));
         }
         if self.holder == me || self.previous_holder == me {
             return Some(Acquired::Spent);
@@ -75,7 +76,7 @@ impl ModelRecord {
             None => Some(Arc::default()),
         };
         let holder = holder.filter(|_| self.holder.is_some() && left > 0);
-        (remaining > 0).then(|| Acquired::Taken { remaining: ms(remaining), holder, queued: false })
+        (remaining > 0).then(|| Acquired::taken(ms(remaining), holder, TakenReason::Busy))
     }
 
     /// The first and the last token of a new grant.
@@ -131,33 +132,30 @@ impl Model {
             group: None,
         };
         self.records.insert(request.key, granted);
-        Acquired::Granted { token: token(first), remaining: ms(request.ttl) }
+        Acquired::granted(token(first), ms(request.ttl))
     }
 
-    pub(super) fn acquire_both(&mut self, requests: &[Request; 2]) -> AcquiredMany {
+    pub(super) fn acquire_both(&mut self, requests: &[Request; 2]) -> Acquired {
         let before = self.records.clone();
-        let (mut tokens, mut shortest) = (Vec::new(), Duration::MAX);
+        let mut grants = Vec::new();
         for (index, request) in requests.iter().enumerate() {
             let rejection = match self.acquire(request) {
-                Acquired::Granted { token, remaining } => {
-                    tokens.push(token);
-                    shortest = shortest.min(remaining);
+                granted @ Acquired::Granted { .. } => {
+                    grants.push(granted);
                     continue;
                 }
-                Acquired::Taken { remaining, holder, .. } => AcquiredMany::Taken { index, remaining, holder },
-                Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
-                _ => AcquiredMany::Spent { index },
+                rejection => rejection.with_index(index),
             };
             self.records = before;
             for request in requests {
                 self.release(request, None);
             }
             let is_exclusive = self.modes[request.owner] == Mode::Exclusive;
-            let waits = is_exclusive && request.waits > 0 && matches!(rejection, AcquiredMany::Taken { .. });
+            let waits = is_exclusive && request.waits > 0 && matches!(rejection, Acquired::Taken { .. });
             self.reserve_for_writer(request, waits);
             return rejection;
         }
-        AcquiredMany::Granted { tokens, remaining: shortest }
+        grants.into_iter().reduce(Acquired::and).unwrap()
     }
 
     /// If a group blocks the key of `request`, that key and the earlier ones admit no new members for a while.

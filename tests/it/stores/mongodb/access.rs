@@ -9,6 +9,7 @@ use lockattr::Locker;
 use lockattr::lease::{Acquired, Holder, RecordState, Released, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Credentials, Level, MongoDbOptions, MongoDbStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::{Document, doc};
 use mongodb::event::EventHandler;
 use mongodb::event::command::CommandEvent;
@@ -102,14 +103,14 @@ async fn the_store_recovers_when_its_user_is_replaced_or_recreated() {
     create("bob").await;
     *current.lock().unwrap() = "bob";
     run_command(&app, doc! {"dropUser": "ann"}).await;
-    let response = common::eventually(async || with_provider.acquire(&lease("bob")).await).await;
+    let response = common::eventually(async || with_provider.acquire_one(&lease("bob")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 
-    let error = with_url.acquire(&lease("ann")).await.unwrap_err();
+    let error = with_url.acquire_one(&lease("ann")).await.unwrap_err();
     assert!(!error.is_unknown() && !error.is_lasting() && error_cause(&error).contains("user"), "{error:?}");
 
     create("ann").await;
-    let response = common::eventually(async || with_url.acquire(&lease("ann")).await).await;
+    let response = common::eventually(async || with_url.acquire_one(&lease("ann")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
@@ -159,7 +160,7 @@ async fn a_rotated_password_is_fetched_from_the_provider() {
     );
     let store = options.connect(&url).await.unwrap();
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
 
     let app = database(&url_as(&server, "root", "hunter2", "admin")).await;
     run_command(&app, doc! {"updateUser": "ann", "pwd": "hunter3"}).await;
@@ -173,7 +174,7 @@ async fn a_rotated_password_is_fetched_from_the_provider() {
     }
     *current.lock().unwrap() = Ok("hunter3");
     assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]
@@ -337,9 +338,9 @@ async fn foreign_documents_are_left_unchanged() {
     let other = doc! {"_id": "job", "owner": "ann", "token": 7_i64};
     records.insert_one(&other).await.unwrap();
     for error in [
-        store.acquire(&lease("job")).await.map(drop).unwrap_err(),
+        store.acquire_one(&lease("job")).await.map(drop).unwrap_err(),
         store.renew(&lease("job")).await.map(drop).unwrap_err(),
-        store.release(&lease("job"), None).await.map(drop).unwrap_err(),
+        store.release_one(&lease("job"), None).await.map(drop).unwrap_err(),
         store.inspect("job").await.map(drop).unwrap_err(),
     ] {
         let text = error_cause(&error);
@@ -379,8 +380,8 @@ async fn collections_that_cannot_keep_locks_are_reported() {
         let text = match options.connect(&shared_url()).await {
             Err(error) => error.to_string(),
             Ok(store) => {
-                let error = match store.acquire(&lease("Job")).await {
-                    Ok(_) => store.acquire(&lease("job")).await.expect_err(name),
+                let error = match store.acquire_one(&lease("Job")).await {
+                    Ok(_) => store.acquire_one(&lease("job")).await.expect_err(name),
                     Err(error) => error,
                 };
                 assert!(!error.is_unknown(), "{error:?}");
@@ -399,10 +400,10 @@ async fn keys_that_a_collation_confuses_are_rejected() {
     let store = MongoDbOptions::new().collection("accents").connect(&shared_url()).await.unwrap();
     let job = lease("Job");
     common::must_acquire(&store, &job).await;
-    store.release(&job, None).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     // The last key has an extra character, which the collation ignores.
     for key in ["job", "Jób", "Job\u{200b}"] {
-        let error = store.acquire(&lease(key)).await.expect_err(key);
+        let error = store.acquire_one(&lease(key)).await.expect_err(key);
         assert!(!error.is_unknown() && error_cause(&error).contains("collation"), "{key}: {error:?}");
         assert_eq!(store.inspect("Job").await.unwrap().unwrap().state, RecordState::Free, "{key}");
     }
@@ -440,7 +441,7 @@ async fn the_store_can_use_the_applications_client() {
     let client = Client::with_uri_str(server.url().replace("/?", "/app?")).await.unwrap();
     let store = MongoDbOptions::new().collection("locks").from_client(&client);
     call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
-    store.acquire(&lease("job")).await.unwrap();
+    store.acquire_one(&lease("job")).await.unwrap();
     let found = client.database("app").collection::<Document>("locks").find_one(doc! {"_id": "job"}).await;
     assert!(found.unwrap().is_some());
     assert!(format!("{store:?}").contains("app.locks"), "{store:?}");
@@ -480,20 +481,20 @@ async fn strings_with_dollar_signs_are_stored_literally() {
     let holder = Holder::new("$owner".to_owned(), 7, "$$ROOT".to_owned());
     let mut job = lease("$token");
     job.holder = Arc::new(holder);
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
     let found = records.find_one(doc! {"_id": "$token"}).await.unwrap().unwrap();
     let holder = found.get_document("holder").unwrap();
     assert_eq!((holder.get_str("host").unwrap(), holder.get_str("label").unwrap()), ("$owner", "$$ROOT"));
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]
 async fn a_failed_acquisition_does_not_change_the_record() {
     let (store, records) = collection("waiters").await;
-    store.acquire(&lease("job")).await.unwrap();
+    store.acquire_one(&lease("job")).await.unwrap();
     let before = records.find_one(doc! {"_id": "job"}).await.unwrap();
     for _ in 0..10 {
-        assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+        assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
     }
     assert_eq!(records.find_one(doc! {"_id": "job"}).await.unwrap(), before);
 }
@@ -513,8 +514,8 @@ async fn collect_uses_an_index() {
         uses
     };
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     assert_eq!(store.collect(TTL, 10).await.unwrap(), 0);
     assert_eq!(uses().await, 1);
 }

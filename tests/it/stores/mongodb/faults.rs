@@ -121,7 +121,7 @@ async fn a_release_whose_response_is_lost_in_an_election_still_reports_released(
     common::must_acquire(&store, &job).await;
     let (releaser, to_release) = (store.clone(), job.clone());
     let response = with_response_lost_in_election(&server, &dropping, async move {
-        releaser.release(&to_release, None).await
+        releaser.release_one(&to_release, None).await
     })
     .await;
     assert_eq!(response.unwrap(), Released::Released);
@@ -184,15 +184,15 @@ async fn a_document_locked_by_another_transaction_is_an_error_not_busy() {
     let server = Server::start();
     let store = server.store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     let mut session = lock_in_other_transaction(&server).await;
     let started = Instant::now();
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     // The server lets the other transaction run for a minute.
     assert!(started.elapsed() < Duration::from_secs(30), "{error:?} after {:?}", started.elapsed());
     session.abort_transaction().await.unwrap();
-    let response = store.acquire(&lease("job")).await;
+    let response = store.acquire_one(&lease("job")).await;
     assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
 }
 
@@ -201,14 +201,14 @@ async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let server = Server::start();
     let store = server.store().await;
     let first = lease("job");
-    store.acquire(&first).await.unwrap();
-    store.release(&first, None).await.unwrap();
+    store.acquire_one(&first).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     let mut session = lock_in_other_transaction(&server).await;
     let job = lease("job");
     common::cancel_acquisition(&store, &job, wait_for_blocked_request(&session.client())).await;
     let release = {
         let (store, job) = (store.clone(), job.clone());
-        tokio::spawn(async move { store.release(&job, None).await })
+        tokio::spawn(async move { store.release_one(&job, None).await })
     };
     tokio::time::sleep(Duration::from_millis(300)).await;
     session.abort_transaction().await.unwrap();
@@ -221,19 +221,19 @@ async fn a_renewal_does_not_wait_for_acquisitions() {
     let server = Server::start();
     let store = server.store().await;
     let (job, held) = (lease("job"), lease("held"));
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
-    store.acquire(&held).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
+    store.acquire_one(&held).await.unwrap();
     let mut session = lock_in_other_transaction(&server).await;
     // These are more requests than may be in flight at once.
     let mut acquisitions = JoinSet::new();
     for _ in 0..20 {
         let store = store.clone();
-        acquisitions.spawn(async move { store.acquire(&lease("job")).await });
+        acquisitions.spawn(async move { store.acquire_one(&lease("job")).await });
     }
     wait_for_blocked_request(&session.client()).await;
     assert!(matches!(store.renew(&held).await, Ok(Renewed::Renewed { .. })));
-    assert_eq!(store.release(&held, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&held, None).await.unwrap(), Released::Released);
     assert!(acquisitions.try_join_next().is_none(), "an acquisition has ended first");
     session.abort_transaction().await.unwrap();
 }
@@ -289,12 +289,12 @@ async fn a_small_backward_clock_step_shortens_no_lease() {
     let short = Duration::from_secs(2);
     let first = Lease::new("job", Owner::random(), short);
     let sent = Instant::now();
-    store.acquire(&first).await.unwrap();
+    store.acquire_one(&first).await.unwrap();
     let granted = Instant::now();
     clock.back(Duration::from_secs(1)).unwrap();
     let next = Lease::new("job", Owner::random(), short);
     let mut age = Duration::ZERO;
-    while let Acquired::Taken { .. } = store.acquire(&next).await.unwrap() {
+    while let Acquired::Taken { .. } = store.acquire_one(&next).await.unwrap() {
         assert!(age < short + Duration::from_secs(2), "it was still held after {age:?}");
         tokio::time::sleep(Duration::from_millis(10)).await;
         age = granted.elapsed();
@@ -314,8 +314,8 @@ async fn waiters_are_notified_again_after_the_server_died() {
             loop {
                 // At first the watch may not be listening yet.
                 let job = lease(key);
-                store.acquire(&job).await.unwrap();
-                store.release(&job, None).await.unwrap();
+                store.acquire_one(&job).await.unwrap();
+                store.release_one(&job, None).await.unwrap();
                 let notified = async { while watch.next().await.as_ref() != Some(&freed) {} };
                 if tokio::time::timeout(Duration::from_secs(1), notified).await.is_ok() {
                     return;

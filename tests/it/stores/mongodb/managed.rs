@@ -1,6 +1,7 @@
 //! What hosted deployments need: TLS, other drivers' URLs, missing commands and latency.
 
 use lockattr::store::{MongoDbStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::doc;
 
@@ -200,7 +201,7 @@ async fn load_shedding_is_throttling_for_connections_reads_and_writes() {
             panic!("{code}: connecting did not fail with a store error")
         };
         let read = store.inspect("k").await.unwrap_err();
-        let write = store.acquire(&lease("k")).await.unwrap_err();
+        let write = store.acquire_one(&lease("k")).await.unwrap_err();
         for error in [&*source, &read, &write] {
             assert!(error.is_retryable() && error.retry_after().is_some(), "{code}: {error:?}");
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use lockattr::lease::Acquired;
 use lockattr::store::{MongoDbOptions, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::event::{EventHandler, command::CommandEvent};
 use mongodb::options::ClientOptions;
 
@@ -30,7 +31,7 @@ async fn a_rejection_takes_one_command_and_reports_the_time_left() {
     // The time left must come from the server's clock, and not from the record's last change.
     let pause = TTL / 200;
     tokio::time::sleep(pause).await;
-    let response = store.acquire(&lease("job")).await.unwrap();
+    let response = store.acquire_one(&lease("job")).await.unwrap();
     assert!(
         matches!(response, Acquired::Taken { remaining, .. } if remaining + pause <= TTL),
         "{response:?}"

@@ -5,6 +5,7 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use tokio::runtime::Builder;
 
@@ -19,7 +20,7 @@ async fn open_and_collect_a_record(url: &str) -> MongoDbStore {
     let store = MongoDbOptions::new().collection("runtimes").notify(true).from_client(&client);
     let held = lease("k");
     must_acquire(&store, &held).await;
-    store.release(&held, None).await.unwrap();
+    store.release_one(&held, None).await.unwrap();
     // The server's clock must first move past the release.
     while store.inspect("k").await.unwrap().is_some() {
         store.collect(Duration::ZERO, 10).await.unwrap();

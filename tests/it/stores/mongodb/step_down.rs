@@ -2,6 +2,7 @@
 
 use lockattr::Locker;
 use lockattr::store::{MongoDbStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::doc;
 
@@ -42,6 +43,6 @@ async fn a_step_down_is_retried_and_only_a_timeout_blames_missing_members() {
     }
 
     fail_next_write_concern(&client, WRITE_CONCERN_TIMEOUT).await;
-    let error = store.acquire(&lease("late")).await.unwrap_err();
+    let error = store.acquire_one(&lease("late")).await.unwrap_err();
     assert!(error.is_unknown() && error_cause(&error).contains("members are up"), "{error:?}");
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use lockattr::Locker;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 use tokio::io::AsyncWriteExt as _;
@@ -130,7 +131,7 @@ async fn an_arbiter_is_reported_and_locks_stay_listable_without_a_majority() {
     let store = MongoDbStore::connect(&members[0].url()).await.unwrap();
     assert!(store.audit().await.unwrap().findings.iter().any(|finding| finding.text.contains("arbiter")));
     members[1].kill().unwrap();
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(error_cause(&error).contains("arbiter"), "{error:?}");
     MongoDbStore::connect(&members[0].url())
         .await

@@ -12,6 +12,7 @@ use lockattr::store::{
     Store, Usage,
 };
 use lockattr::uuid::Uuid;
+use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 
 use crate::servers::clock::{Clock, Clocked};
@@ -136,7 +137,7 @@ async fn call(store: &impl Store, locker: &Locker, n: usize, day: Duration) -> R
         0 => {
             let ttl = store.info().ttl_range.min.max(SHORT_DAY);
             let crashed = Lease::new([locker.key_prefix(), &key].concat(), Owner::random(), ttl);
-            assert!(matches!(store.acquire(&crashed).await?, Acquired::Granted { .. }));
+            assert!(matches!(store.acquire_one(&crashed).await?, Acquired::Granted { .. }));
             return Ok(());
         }
         1 => locker.lock(format!("job:{n}")).once_per(day / 2),

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Released};
 use lockattr::store::{Credentials, Level, MySqlOptions, MySqlStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::Row as _;
 
 use super::server::Server;
@@ -82,7 +83,7 @@ async fn the_error_for_a_dropped_table_does_not_suggest_migrate_if_it_is_set() {
     let server = Server::start(&[]);
     let store = MySqlOptions::new().migrate(true).connect(&server.url()).await.unwrap();
     server.execute("drop table lockattr_lock").await;
-    let text = error_cause(&store.acquire(&lease("job")).await.unwrap_err());
+    let text = error_cause(&store.acquire_one(&lease("job")).await.unwrap_err());
     assert!(text.contains("dropped") && !text.contains("lockattr_migrate"), "{text}");
 }
 
@@ -93,7 +94,7 @@ async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
     let pool = server.pool().await;
     let store = MySqlStore::from_pool(&pool);
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("create table"), "{}", error_cause(&error));
     assert!(store.check().await.unwrap_err().to_string().contains("create table"));
     // The statement from the error works, and is idempotent.
@@ -154,19 +155,19 @@ async fn read_only_servers_are_not_used() {
     create_user(&server, "ann", "select, insert, update, delete").await;
     let store = MySqlStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
     server.execute("set global read_only = 1").await;
     let text = retryable_error(&server.url()).await;
     assert!(text.contains("read-only") && text.contains("primary"), "{text}");
     for error in [
-        store.acquire(&lease("other")).await.unwrap_err(),
+        store.acquire_one(&lease("other")).await.unwrap_err(),
         store.renew(&job).await.unwrap_err(),
-        store.release(&job, None).await.unwrap_err(),
+        store.release_one(&job, None).await.unwrap_err(),
     ] {
         assert!(!error.is_unknown() && error_cause(&error).contains("read-only"), "{}", error_cause(&error));
     }
     server.execute("set global read_only = 0").await;
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]
@@ -298,8 +299,8 @@ async fn a_store_from_a_pool_has_connections_of_its_own() {
     let store = MySqlStore::from_pool(&pool);
     store.migrate().await.unwrap();
     let job = lease("job");
-    assert!(matches!(store.acquire(&job).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&job).await, Ok(Acquired::Granted { .. })));
     // The store does not use the pool's own connections.
     pool.close().await;
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
 }

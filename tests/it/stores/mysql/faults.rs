@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use lockattr::lease::{Acquired, RecordState, Released, Renewed};
 use lockattr::store::{MySqlStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 
 use super::server::Server;
@@ -28,7 +29,7 @@ async fn a_killed_session_is_replaced() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
     let others = "select cast(id as signed) from information_schema.processlist \
                   where id <> connection_id() and user = 'root'";
     let mut admin = server.connection().await;
@@ -69,20 +70,20 @@ async fn a_row_locked_by_another_transaction_times_out_and_is_not_busy() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     let mut other = server.connection().await;
     for locked in
         ["start transaction; select 1 from lockattr_lock for update", "lock tables lockattr_lock write"]
     {
         (&mut other).execute(sqlx::raw_sql(locked)).await.unwrap();
         let started = Instant::now();
-        let error = store.acquire(&lease("job")).await.unwrap_err();
+        let error = store.acquire_one(&lease("job")).await.unwrap_err();
         assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
         assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
         (&mut other).execute(sqlx::raw_sql("rollback; unlock tables")).await.unwrap();
     }
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })));
 }
 
 #[tokio::test]
@@ -101,7 +102,7 @@ async fn a_pinned_key_is_held_beyond_its_lease() {
 async fn waiters_read_and_do_not_write() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    store.acquire(&lease("job")).await.unwrap();
+    store.acquire_one(&lease("job")).await.unwrap();
     let written = async || {
         let status = "show global status where variable_name \
                       in ('innodb_rows_inserted', 'innodb_rows_updated', 'innodb_log_write_requests')";
@@ -113,7 +114,7 @@ async fn waiters_read_and_do_not_write() {
     loop {
         let before = written().await;
         for _ in 0..10 {
-            assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+            assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
         }
         let after = written().await;
         if after == before {
@@ -127,7 +128,7 @@ async fn waiters_read_and_do_not_write() {
     let mut other = server.connection().await;
     let mut transaction = other.begin().await.unwrap();
     transaction.execute("select 1 from lockattr_lock for update").await.unwrap();
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
     let waits = server.execute("show global status like 'innodb_row_lock_waits'").await;
     assert_eq!(waits[0].get::<String, _>(1), "0");
 }
@@ -154,6 +155,6 @@ async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let has_arrived = "select 1 from dual where is_used_lock('arrived') is not null";
     let arrival = async { while server.execute(has_arrived).await.is_empty() {} };
     common::cancel_acquisition(&store, &job, arrival).await;
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
 }

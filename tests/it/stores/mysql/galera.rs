@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use lockattr::lease::{Acquired, Lease, Released, Renewed};
 use lockattr::store::{Level, MySqlStore, Store};
 use lockattr::{LockBuilder, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 
 use super::read_only::assert_no_write_while_read_only;
@@ -53,7 +54,7 @@ async fn race(stores: &[MySqlStore; 2], count: usize, once_per: Option<Duration>
             let mut lease = lease(&format!("{name}:{key}"));
             lease.once_per = once_per;
             tasks.spawn(async move {
-                let response = store.acquire(&lease).await.unwrap();
+                let response = store.acquire_one(&lease).await.unwrap();
                 matches!(response, Acquired::Granted { .. }).then_some((store, lease))
             });
         }
@@ -61,7 +62,7 @@ async fn race(stores: &[MySqlStore; 2], count: usize, once_per: Option<Duration>
     let winners: Vec<(MySqlStore, Lease)> = tasks.join_all().await.into_iter().flatten().collect();
     assert_eq!(winners.len(), count, "{name}");
     for (store, lease) in winners {
-        assert_eq!(store.release(&lease, None).await.unwrap(), Released::Released, "{name}");
+        assert_eq!(store.release_one(&lease, None).await.unwrap(), Released::Released, "{name}");
     }
 }
 
@@ -101,9 +102,9 @@ async fn an_aborted_batch_changes_nothing() {
             let mut grants = 0;
             while Instant::now() < end {
                 let job = lease(&format!("job:{}", task / 2));
-                if let Acquired::Granted { .. } = store.acquire(&job).await.unwrap() {
+                if let Acquired::Granted { .. } = store.acquire_one(&job).await.unwrap() {
                     assert_ne!(store.renew(&job).await.unwrap(), Renewed::Lost, "the grant was not stored");
-                    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+                    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
                     grants += 1;
                 }
             }
@@ -161,7 +162,7 @@ async fn each_node_sees_what_the_other_has_committed() {
         let job = lease("job");
         must_acquire(&one, &job).await;
         assert!(matches!(other.renew(&job).await.unwrap(), Renewed::Renewed { .. }));
-        assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
+        assert_eq!(other.release_one(&job, None).await.unwrap(), Released::Released);
     }
     let audit = one.audit().await.unwrap();
     assert_eq!(audit.level, Level::P2);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::store::{Level, MySqlStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::Executor as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -19,7 +20,7 @@ async fn a_renewal_that_a_backup_blocks_names_the_remedy() {
         store.info().location.unwrap(),
         format!("mysql://{}/app (table lockattr_lock)", server.0.endpoint.address())
     );
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
     let mut dump = server.connection().await;
     dump.execute("lock tables lockattr_lock read local").await.unwrap();
     let error = store.renew(&job).await.unwrap_err();

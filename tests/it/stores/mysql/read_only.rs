@@ -28,29 +28,29 @@ pub(super) async fn assert_no_write_while_read_only(server: &Server, store: &MyS
     let (job, unused) = (lease("job"), lease("unused"));
     must_acquire(store, &job).await;
     must_acquire(store, &unused).await;
-    store.release(&unused, None).await.unwrap();
+    store.release_one(&unused, None).await.unwrap();
     let token = store.inspect("job").await.unwrap().unwrap().token;
     let mut daily = lease("daily");
     daily.once_per = Some(Duration::from_secs(86_400));
 
     server.execute("set global read_only = 1").await;
     let before = checksum(server).await;
-    assert_refused(store.acquire(&lease("other")).await);
-    assert_refused(store.acquire(&daily).await);
+    assert_refused(store.acquire_one(&lease("other")).await);
+    assert_refused(store.acquire_one(&daily).await);
     assert_refused(store.renew(&job).await);
-    assert_refused(store.release(&job, None).await);
-    assert_refused(store.release(&job, Some(TTL)).await);
+    assert_refused(store.release_one(&job, None).await);
+    assert_refused(store.release_one(&job, Some(TTL)).await);
     assert_refused(store.force_release("job", token).await);
     assert_refused(store.collect(Duration::ZERO, 10).await);
 
     // Enough at once to be batched.
     let leases: Vec<_> = (0..32).map(|key| lease(&format!("key {key}"))).collect();
-    join_all(leases.iter().map(|lease| store.acquire(lease))).await.into_iter().for_each(assert_refused);
+    join_all(leases.iter().map(|lease| store.acquire_one(lease))).await.into_iter().for_each(assert_refused);
     assert_eq!(checksum(server).await, before);
 
     server.execute("set global read_only = 0").await;
     assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use lockattr::store::{Level, MySqlStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::time::timeout;
 
 use super::server::Server;
@@ -44,10 +45,10 @@ async fn a_retry_does_not_accept_an_unacknowledged_grant() {
         }
     };
     tokio::select! {
-        response = store.acquire(&job) => panic!("{response:?}"),
+        response = store.acquire_one(&job) => panic!("{response:?}"),
         () = is_visible => {}
     }
-    let retry = timeout(Duration::from_secs(2), store.acquire(&job)).await;
+    let retry = timeout(Duration::from_secs(2), store.acquire_one(&job)).await;
     assert!(!matches!(retry, Ok(Ok(_))), "{retry:?}");
     server.execute(&format!("set global {prefix}_enabled = 0")).await;
     must_acquire(&store, &job).await;

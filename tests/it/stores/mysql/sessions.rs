@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use lockattr::lease::{Acquired, Lease, Released, Renewed};
 use lockattr::store::{MySqlStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::servers::mariadb::is_mysql;
@@ -43,7 +44,7 @@ async fn locks_work_under_hostile_server_settings() {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
     let micros = u128::from(token.get());
     assert!(micros <= now && micros > now - 10_000_000, "{micros} is not the time, {now}");
-    assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(other.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
 
     let longer = Lease::new("job", job.owner, TTL * 2);
     let Renewed::Renewed { remaining } = one.renew(&longer).await.unwrap() else { panic!("the key is held") };
@@ -51,14 +52,14 @@ async fn locks_work_under_hostile_server_settings() {
 
     // A shorter lease changes nothing, and the remaining time is still not mistaken for a step of the clock.
     one.renew(&job).await.unwrap();
-    let Acquired::Taken { remaining, .. } = other.acquire(&lease("job")).await.unwrap() else {
+    let Acquired::Taken { remaining, .. } = other.acquire_one(&lease("job")).await.unwrap() else {
         panic!("the key is held")
     };
     assert!(remaining > TTL, "{remaining:?}");
 
-    assert_eq!(other.release(&job, None).await.unwrap(), Released::Released);
-    assert_eq!(one.release(&job, None).await.unwrap(), Released::AlreadyReleased);
-    assert!(matches!(one.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    assert_eq!(other.release_one(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(one.release_one(&job, None).await.unwrap(), Released::AlreadyReleased);
+    assert!(matches!(one.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })));
 }
 
 #[tokio::test]
@@ -107,7 +108,7 @@ async fn fresh_keys_have_one_winner_each_under_every_isolation() {
                 for key in 0..60 {
                     // A task that comes in reverse order meets the others in the gaps between keys.
                     for key in [format!("up{key:03}"), format!("down{:03}", 60 - key)] {
-                        match store.acquire(&lease(&key)).await.unwrap() {
+                        match store.acquire_one(&lease(&key)).await.unwrap() {
                             Acquired::Granted { .. } => granted += 1,
                             Acquired::Taken { .. } => {}
                             other => panic!("{other:?}"),

@@ -7,6 +7,7 @@ use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Owner, Released};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, NatsOptions, NatsStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{connect, start, stream_info};
 use crate::servers::Server;
@@ -72,7 +73,7 @@ async fn a_ttl_that_is_added_later_stops_new_locks() {
     request(server.endpoint.address(), "$JS.API.STREAM.UPDATE.KV_locks", "", &config.to_string()).unwrap();
     // Otherwise the store notices within a minute.
     store.audit().await.unwrap_err();
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(format!("{error:?}").contains("has a TTL"), "{error:?}");
 }
 
@@ -152,7 +153,7 @@ async fn a_tombstone_blocks_no_key_and_is_collected() {
         assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
         let second = lease("job");
         assert!(must_acquire(&connect(&server).await, &second).await > token);
-        assert_eq!(store.release(&first, None).await.unwrap(), Released::NotHeld);
+        assert_eq!(store.release_one(&first, None).await.unwrap(), Released::NotHeld);
         publish("job", headers, "");
     }
     must_acquire(&store, &lease("held")).await;
@@ -160,7 +161,7 @@ async fn a_tombstone_blocks_no_key_and_is_collected() {
     publish("their.key", "", "another application's value");
     while store.collect(Duration::ZERO, 100).await.unwrap() > 0 {}
     assert_eq!(stream_info(server.endpoint.address())["state"]["messages"], 3);
-    assert!(matches!(store.acquire(&lease("held")).await.unwrap(), Acquired::Taken { .. }));
+    assert!(matches!(store.acquire_one(&lease("held")).await.unwrap(), Acquired::Taken { .. }));
 }
 
 /// With more records than a consumer's batch, and with a history of each key. `LOCKATTR_TEST_RECORDS=200000` sets the
@@ -176,7 +177,7 @@ async fn a_large_bucket_is_listed_and_collected() {
     for (n, chunk) in leases.chunks(50).enumerate() {
         join_all(chunk.iter().map(|lease| must_acquire(&store, lease))).await;
         let held = usize::from(n >= keys / 50 - 30);
-        join_all(chunk[held..].iter().map(async |lease| store.release(lease, None).await.unwrap())).await;
+        join_all(chunk[held..].iter().map(async |lease| store.release_one(lease, None).await.unwrap())).await;
     }
     let started = std::time::Instant::now();
     assert_eq!(store.list(ListRequest::new("order:", None, 100)).await.unwrap().len(), 30);

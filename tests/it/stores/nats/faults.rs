@@ -8,6 +8,7 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, RecordState};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
 
@@ -93,7 +94,7 @@ async fn a_call_awaits_three_requests_for_a_new_key_and_then_two() {
     let call = async |store: &NatsStore, key: &str| {
         let lease = lease(key);
         must_acquire(store, &lease).await;
-        store.release(&lease, None).await.unwrap();
+        store.release_one(&lease, None).await.unwrap();
     };
     call(&connect(&server).await, "another's").await;
     // Beyond the allowance for skew, the record has an age, but a free one needs none.
@@ -130,7 +131,7 @@ async fn an_old_server_is_rejected_also_after_a_reconnect() {
     must_acquire(&store, &job).await;
     is_open.store(true, SeqCst);
     new.kill().unwrap();
-    eventually(async || match store.acquire(&lease("other")).await.unwrap_err() {
+    eventually(async || match store.acquire_one(&lease("other")).await.unwrap_err() {
         error if error_cause(&error).contains("too old") => Ok(()),
         error => Err(error),
     })
@@ -152,7 +153,7 @@ async fn a_write_that_arrives_after_a_reconnect_changes_nothing() {
         proxy.intercepts.store(true, SeqCst);
         // The adapter finds that the write has not arrived, and sends it again.
         must_acquire(&store, &late).await;
-        store.release(&late, None).await.unwrap();
+        store.release_one(&late, None).await.unwrap();
         if is_held_by_rival {
             must_acquire(&rival, &lease(&late.key)).await;
         }
@@ -207,7 +208,7 @@ async fn a_write_without_a_response_is_unknown_and_one_that_was_not_sent_is_not(
     })
     .await;
     server.restart().unwrap();
-    let response = eventually(async || store.acquire(&lease("job")).await).await;
+    let response = eventually(async || store.acquire_one(&lease("job")).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
 }
 
@@ -221,7 +222,7 @@ async fn a_new_process_allows_a_second_for_skew() {
     let started = std::time::Instant::now();
     must_acquire(&holder, &crashed).await;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let response = rival.acquire(&lease("job")).await.unwrap();
+    let response = rival.acquire_one(&lease("job")).await.unwrap();
     let is_within_allowance = started.elapsed() < Duration::from_millis(1100);
     assert!(!is_within_allowance || matches!(response, Acquired::Taken { .. }), "{response:?}");
 }
@@ -258,12 +259,15 @@ async fn a_leader_that_is_cut_off_answers_reads_but_grants_nothing() {
     cluster.isolate(Some(leader));
     // Unless the machine stalls for ten seconds, the former leader still believes that it leads.
     let is_answered = stale.inspect("held").await.is_ok();
-    let attempt = stale.acquire(&lease("free")).await;
+    let attempt = stale.acquire_one(&lease("free")).await;
     cluster.wait_for_successor(leader).unwrap();
     let granted = lease("free");
-    assert!(matches!(eventually(async || majority.acquire(&granted).await).await, Acquired::Granted { .. }));
     assert!(matches!(
-        eventually(async || majority.acquire(&lease("held")).await).await,
+        eventually(async || majority.acquire_one(&granted).await).await,
+        Acquired::Granted { .. }
+    ));
+    assert!(matches!(
+        eventually(async || majority.acquire_one(&lease("held")).await).await,
         Acquired::Taken { .. }
     ));
     assert!(attempt.is_err() && is_answered);
@@ -272,7 +276,10 @@ async fn a_leader_that_is_cut_off_answers_reads_but_grants_nothing() {
     // The former leader's write is in its log, and must not replace the majority's.
     cluster.isolate(None);
     cluster.leader().unwrap();
-    assert!(matches!(eventually(async || stale.acquire(&lease("free")).await).await, Acquired::Taken { .. }));
+    assert!(matches!(
+        eventually(async || stale.acquire_one(&lease("free")).await).await,
+        Acquired::Taken { .. }
+    ));
     assert!(matches!(
         eventually(async || majority.renew(&granted).await).await,
         lockattr::lease::Renewed::Renewed { .. }

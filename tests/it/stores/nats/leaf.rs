@@ -1,7 +1,8 @@
 //! A leaf node with its own JetStream, whose hub has the bucket.
 
 use lockattr::lease::Acquired;
-use lockattr::store::{NatsStore, Store, StoreError};
+use lockattr::store::{NatsStore, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{connect, stream_info};
 use crate::servers::nats::{Nats, create_bucket};
@@ -25,7 +26,7 @@ async fn a_missing_bucket_names_the_domain_before_it_advises_a_second_bucket() {
     assert!(places[0].is_some() && places.is_sorted(), "{text}");
 
     let store = eventually(async || open("locks?domain=hub").await.map_err(StoreError::refused)).await;
-    assert!(matches!(store.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    assert!(matches!(store.acquire_one(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
     let text = permanent_error(open("other?domain=hub").await);
     assert!(!text.contains("`edge`"), "{text}");
 }
@@ -40,7 +41,7 @@ async fn a_bucket_is_created_only_in_a_named_domain() {
     let named = NatsStore::connect(&format!("{}&domain=edge", server.url())).await.unwrap();
     must_acquire(&named, &lease("job")).await;
     // An existing bucket needs no domain.
-    let response = connect(&server).await.acquire(&lease("job")).await.unwrap();
+    let response = connect(&server).await.acquire_one(&lease("job")).await.unwrap();
     assert!(matches!(response, Acquired::Taken { .. }));
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsOptions, NatsStore, Store};
 use lockattr::{LockError, Locker, distributed_lock};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::clock::ShiftedServer;
 use super::{connect, start, stream_info};
@@ -49,7 +50,7 @@ async fn a_listing_stays_within_the_servers_batch_limit() {
             let lease = lease(&format!("order:{n}"));
             must_acquire(&store, &lease).await;
             if n > 1 {
-                store.release(&lease, None).await.unwrap();
+                store.release_one(&lease, None).await.unwrap();
             }
         }
 
@@ -136,7 +137,7 @@ async fn only_the_scan_after_a_rejected_write_reads_the_whole_bucket() {
 
     pay(&today, "first", WAIT).await.unwrap();
     must_acquire(&tomorrow, &lease("last room")).await;
-    tomorrow.acquire(&lease("no room")).await.unwrap_err();
+    tomorrow.acquire_one(&lease("no room")).await.unwrap_err();
     assert_eq!(tomorrow.collect(tomorrow.info().retention, 100).await.unwrap(), 1);
 
     pay(&today, "second", WAIT).await.unwrap();

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use data_encoding::BASE64URL_NOPAD;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
@@ -58,7 +59,7 @@ async fn a_rotated_password_file_is_read_for_the_next_connection() {
         server.kill().unwrap();
         rotate("hunter3");
         server.restart().unwrap();
-        eventually(async || store.acquire(&lease("job")).await).await;
+        eventually(async || store.acquire_one(&lease("job")).await).await;
     }
 }
 
@@ -148,7 +149,7 @@ async fn a_renewed_creds_file_is_adopted_and_a_wrong_one_is_not() {
     server.kill().unwrap();
     let creds = renew();
     server.restart().unwrap();
-    eventually(async || store.acquire(&lease("renewed")).await).await;
+    eventually(async || store.acquire_one(&lease("renewed")).await).await;
 
     let seed = creds.find("\nSU").unwrap();
     let (_, foreign) = operator_and_creds(&account);
@@ -158,7 +159,7 @@ async fn a_renewed_creds_file_is_adopted_and_a_wrong_one_is_not() {
         server.kill().unwrap();
         std::fs::write(&file, text).unwrap();
         server.restart().unwrap();
-        eventually(async || store.acquire(&lease(key)).await).await;
+        eventually(async || store.acquire_one(&lease(key)).await).await;
     }
 }
 
@@ -184,7 +185,7 @@ async fn a_rejected_client_certificate_asks_for_a_renewal_and_a_restart() {
     std::fs::copy(&authority.ca, &clients.ca).unwrap();
     server.restart().unwrap();
     eventually(async || {
-        let error = store.acquire(&lease("job")).await.unwrap_err();
+        let error = store.acquire_one(&lease("job")).await.unwrap_err();
         if error_cause(&error).contains("renew it, and restart") { Ok(()) } else { Err(error) }
     })
     .await;
@@ -249,7 +250,7 @@ async fn a_domain_is_reached_from_inside_and_through_a_leaf_node() {
     let leaf = Server::start(Nats::with(&remote).jetstream("domain: leaf")).unwrap();
     let job = lease("shared job");
     let inside = NatsStore::connect(&url(&hub, "nats://", "domain=hub")).await.unwrap();
-    inside.acquire(&job).await.unwrap();
+    inside.acquire_one(&job).await.unwrap();
 
     // The leaf needs a moment to connect.
     let through_leaf = url(&leaf, "nats://", "domain=hub");
@@ -258,7 +259,7 @@ async fn a_domain_is_reached_from_inside_and_through_a_leaf_node() {
     })
     .await;
     assert_eq!(outside.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
-    outside.release(&job, None).await.unwrap();
+    outside.release_one(&job, None).await.unwrap();
     assert_eq!(inside.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     assert_works(&through_leaf.replace("/locks?", "/second?")).await;
     assert_fails(

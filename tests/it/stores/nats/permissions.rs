@@ -6,6 +6,7 @@ use lockattr::Locker;
 use lockattr::lease::RecordState;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{NatsStore, Store, StoreError, Wake};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::{connect, documented_permissions, server_for};
 use crate::servers::Server;
@@ -46,7 +47,7 @@ async fn the_documented_permissions_suffice() {
     wait_for_wake(&mut watch, &Wake::Missed).await;
     let job = lease("woken");
     must_acquire(&store, &job).await;
-    store.release(&job, None).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     wait_for_wake(&mut watch, &Wake::Freed(job.key)).await;
     assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 1);
     call_every_method(&store).await.unwrap();
@@ -62,7 +63,7 @@ async fn looking_needs_no_permission_to_write() {
     assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap().len(), 1);
     store.audit().await.unwrap();
     assert_eq!(count_violations(&server), 0);
-    assert_denied(&store.acquire(&lease("secret")).await.unwrap_err(), "$KV.locks.>`");
+    assert_denied(&store.acquire_one(&lease("secret")).await.unwrap_err(), "$KV.locks.>`");
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use std::time::Instant;
 use lockattr::Locker;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, Store, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Executor as _, Row as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -98,7 +99,7 @@ async fn the_error_for_a_dropped_table_does_not_suggest_migrate_if_it_is_set() {
         .await
         .unwrap();
     server.execute("drop table new_schema.locks").await;
-    let text = error_cause(&store.acquire(&lease("job")).await.unwrap_err());
+    let text = error_cause(&store.acquire_one(&lease("job")).await.unwrap_err());
     assert!(text.contains("restart") && !text.contains("`lockattr_"), "{text}");
 }
 
@@ -109,7 +110,7 @@ async fn the_error_for_a_missing_table_shows_how_to_create_it() {
     assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
     let pool = server.pool().await;
     let store = PostgresStore::from_pool(&pool);
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("create table"), "{}", error_cause(&error));
     // The statement from the error works, and is idempotent.
     for _ in 0..2 {
@@ -145,7 +146,7 @@ async fn read_only_servers_are_not_used() {
     server.store().await;
     server.execute("alter role postgres set default_transaction_read_only = on").await;
     let store = PostgresStore::connect(&server.url()).await.unwrap();
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("read-only"), "{}", error_cause(&error));
     assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     let started = Instant::now();
@@ -303,7 +304,7 @@ async fn a_transaction_timeout_is_reported_as_having_no_effect() {
              create trigger late before insert on lockattr_lock for each row execute function late()",
         )
         .await;
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(
         !error.is_unknown() && error_cause(&error).contains("`transaction_timeout`"),
         "{}",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use lockattr::store::{Finding, Level, PostgresStore, Store as _, StoreError};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::servers::{self, postgres::Postgres};
@@ -63,7 +64,7 @@ async fn row_security_needs_a_policy_that_shows_the_locks() {
     let (server, url) = server_with_ann().await;
     let connected = PostgresStore::connect(&url).await.unwrap();
     server.execute("create role bob; create role team; grant team to ann; alter table lockattr_lock enable row level security").await;
-    assert!(error_cause(&connected.acquire(&lease("job")).await.unwrap_err()).contains("create policy"));
+    assert!(error_cause(&connected.acquire_one(&lease("job")).await.unwrap_err()).contains("create policy"));
     call_every_method(&server.store().await).await.unwrap();
     for (policies, connects) in [
         (&["to bob using (true)"][..], false),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, AcquiredMany, Lease, Owner, RecordState, Released, Renewed};
+use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{PostgresStore, Store, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Connection as _, Executor as _, Row as _};
 
 use super::server::Server;
@@ -40,11 +41,11 @@ async fn hanging_requests_do_not_block_others() {
     // As many acquisitions as may be in flight at once.
     let hanging = [0, 1, 2].map(|n| {
         let store = store.clone();
-        tokio::spawn(async move { store.acquire(&lease(&format!("silent:{n}"))).await })
+        tokio::spawn(async move { store.acquire_one(&lease(&format!("silent:{n}"))).await })
     });
     // Let them send their requests first.
     tokio::task::yield_now().await;
-    let response = store.acquire(&lease("job")).await;
+    let response = store.acquire_one(&lease("job")).await;
     assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
     assert!(!hanging.iter().any(tokio::task::JoinHandle::is_finished), "it waited for the others' end");
 }
@@ -58,7 +59,7 @@ async fn a_request_on_a_locked_table_fails_quickly() {
     maintenance.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
     let mut shared = lease("job");
     shared.mode = lockattr::lease::Mode::Shared;
-    let response = tokio::time::timeout(Duration::from_secs(5), store.acquire(&shared)).await;
+    let response = tokio::time::timeout(Duration::from_secs(5), store.acquire_one(&shared)).await;
     let error = response.expect("it does not wait for the end").unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
 }
@@ -76,7 +77,7 @@ async fn a_repeated_shared_acquisition_rewrites_its_rows() {
     let mut versions = Vec::new();
     for _ in 0..2 {
         let response = store.acquire_many(&leases).await.unwrap();
-        assert!(matches!(response, AcquiredMany::Granted { .. }), "{response:?}");
+        assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
         let read = sqlx::query_scalar("select xmin::text from lockattr_lock order by lock_key");
         versions.push(read.fetch_all(&pool).await.unwrap());
     }
@@ -112,7 +113,7 @@ async fn a_read_only_primary_is_not_reported_as_a_standby() {
     server.execute("alter system set default_transaction_read_only = on").await;
     server.execute("select pg_reload_conf()").await;
     let error = loop {
-        match store.acquire(&lease("job")).await {
+        match store.acquire_one(&lease("job")).await {
             Err(error) => break error,
             Ok(_) => tokio::time::sleep(Duration::from_millis(10)).await,
         }
@@ -128,7 +129,7 @@ async fn a_terminated_session_is_replaced() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
     server.execute("select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and usename is not null").await;
     assert!(store.renew(&job).await.unwrap_err().is_unknown());
     assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
@@ -153,15 +154,15 @@ async fn a_row_locked_by_another_transaction_times_out_and_is_not_busy() {
     let server = Server::start(&[]);
     let store = server.store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     let mut other = sqlx::PgConnection::connect(&server.url()).await.unwrap();
     let mut transaction = other.begin().await.unwrap();
     transaction.execute("select 1 from lockattr_lock for share").await.unwrap();
-    let error = store.acquire(&lease("job")).await.unwrap_err();
+    let error = store.acquire_one(&lease("job")).await.unwrap_err();
     assert!(!error.is_unknown() && error_cause(&error).contains("locked"), "{error:?}");
     transaction.rollback().await.unwrap();
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })));
 }
 
 #[tokio::test]
@@ -180,7 +181,7 @@ async fn a_pinned_key_is_held_beyond_its_lease() {
 async fn waiters_read_and_do_not_write() {
     let server = Server::start(&[]);
     let store = server.store().await;
-    store.acquire(&lease("job")).await.unwrap();
+    store.acquire_one(&lease("job")).await.unwrap();
     let version = async || {
         let row = &server
             .execute("select xmin::text || ' ' || xmax::text || ' ' || ctid::text from lockattr_lock")
@@ -189,14 +190,14 @@ async fn waiters_read_and_do_not_write() {
     };
     let before = version().await;
     for _ in 0..10 {
-        assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+        assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
     }
     assert_eq!(version().await, before);
     // Waiters can even read a row that is locked against writing.
     let mut other = sqlx::PgConnection::connect(&server.url()).await.unwrap();
     let mut transaction = other.begin().await.unwrap();
     transaction.execute("select 1 from lockattr_lock for update").await.unwrap();
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
 }
 
 #[tokio::test]
@@ -217,10 +218,8 @@ async fn a_failed_acquire_many_leaves_no_key_held() {
                 let leases: Vec<_> = keys.into_iter().map(|key| Lease::new(key, owner, TTL)).collect();
 
                 match store.acquire_many(&leases).await {
-                    Ok(AcquiredMany::Granted { .. }) => {
-                        for response in store.release_many(&leases, None).await.unwrap() {
-                            assert_eq!(response, Released::Released);
-                        }
+                    Ok(Acquired::Granted { .. }) => {
+                        assert_eq!(store.release_many(&leases, None).await.unwrap(), Released::Released);
                     }
                     Ok(_) => {}
                     Err(error) => assert!(!error.is_unknown(), "{error:?}"),
@@ -258,7 +257,7 @@ async fn a_release_does_not_overtake_a_cancelled_acquisition() {
     let job = lease("job");
     let arrival = async { while server.execute("select from arrivals where is_called").await.is_empty() {} };
     common::cancel_acquisition(&store, &job, arrival).await;
-    assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
     assert_eq!(store.inspect("job").await.unwrap().unwrap().state, RecordState::Free);
 }
 
@@ -277,8 +276,8 @@ async fn a_listener_reports_missed_releases_when_it_reconnects() {
     wait_for_wake(&mut watch, &Wake::Missed).await;
     let store = server.notifying_store().await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    store.release_one(&job, None).await.unwrap();
     wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
 }
 
@@ -292,8 +291,8 @@ async fn notifications_are_per_table_however_its_name_is_qualified() {
             format!("{}&lockattr_migrate=true&lockattr_notify=true&lockattr_table={table}", server.url());
         let store = PostgresStore::connect(&url).await.unwrap();
         let job = lease(key);
-        store.acquire(&job).await.unwrap();
-        store.release(&job, None).await.unwrap();
+        store.acquire_one(&job).await.unwrap();
+        store.release_one(&job, None).await.unwrap();
     }
     assert_eq!(watch.next().await, Some(Wake::Freed("job".into())));
 }
@@ -308,7 +307,7 @@ async fn the_loser_of_a_race_for_a_new_key_finds_it_held() {
                 create trigger slow before insert on lockattr_lock for each row execute function slow()";
     server.execute(slow).await;
     let (one, other) = (lease("new"), lease("new"));
-    let responses = tokio::join!(first.acquire(&one), second.acquire(&other));
+    let responses = tokio::join!(first.acquire_one(&one), second.acquire_one(&other));
     let responses = [responses.0.unwrap(), responses.1.unwrap()];
     assert!(responses.iter().any(|response| matches!(response, Acquired::Granted { .. })), "{responses:?}");
     assert!(responses.iter().any(|response| matches!(response, Acquired::Taken { .. })), "{responses:?}");
@@ -333,7 +332,7 @@ async fn a_reused_transaction_id_does_not_hide_a_new_lease() {
         tokio::time::sleep(expired.ttl * 2).await;
         let rivals = (0..3).map(|_| {
             let (store, lease) = (store.clone(), lease(&expired.key));
-            async move { matches!(store.acquire(&lease).await.unwrap(), Acquired::Granted { .. }) }
+            async move { matches!(store.acquire_one(&lease).await.unwrap(), Acquired::Granted { .. }) }
         });
         let granted = rivals.collect::<tokio::task::JoinSet<_>>().join_all().await;
         assert_eq!(granted.iter().filter(|granted| **granted).count(), 1, "round {round}");

@@ -2,6 +2,7 @@
 
 use lockattr::lease::{Acquired, Renewed};
 use lockattr::store::{Level, PostgresStore, Store, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::servers::{self, postgres::Postgres};
@@ -19,7 +20,7 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
         store.info().location.unwrap(),
         format!("postgres://{hosts}/postgres (table public.lockattr_lock)")
     );
-    assert!(matches!(store.acquire(&job).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&job).await, Ok(Acquired::Granted { .. })));
     eventually(async || {
         standby
             .execute("select 1 from lockattr_lock")
@@ -37,7 +38,7 @@ async fn a_lock_survives_a_failover_between_the_hosts_of_a_url() {
     standby.execute("select pg_promote()").await;
     assert!(matches!(eventually(async || store.renew(&job).await).await, Renewed::Renewed { .. }));
     let other = PostgresStore::connect(&url).await.unwrap();
-    assert!(matches!(other.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(other.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
 }
 
 #[tokio::test]

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use lockattr::lease::{Acquired, Lease, Record, Released, Renewed};
-use lockattr::store::custom::StoreInfo;
+use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
 use lockattr::store::{Audit, Feature, PostgresStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server;
 
@@ -22,7 +23,11 @@ impl Store for Wrapper {
     fn supports(&self, feature: Feature) -> bool {
         !matches!(
             feature,
-            Feature::AtomicMany | Feature::RerunFailed | Feature::LateSuccess | Feature::FinishCancelled
+            Feature::ManyKeys
+                | Feature::AtomicMany
+                | Feature::RerunFailed
+                | Feature::LateSuccess
+                | Feature::FinishCancelled
         ) && self.0.supports(feature)
     }
 
@@ -30,16 +35,18 @@ impl Store for Wrapper {
         self.0.waitlist(lease, request).await
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        self.0.acquire(lease).await
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        let lease = request.lease()?;
+        self.0.acquire_one(lease).await
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
         self.0.renew(lease).await
     }
 
-    async fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        self.0.release(lease, keep).await
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, StoreError> {
+        let (lease, keep) = (request.lease()?, request.keep);
+        self.0.release_one(lease, keep).await
     }
 
     async fn inspect(&self, key: &str) -> Result<Option<Record>, StoreError> {
@@ -78,5 +85,6 @@ lockattr::conformance! {
         processes: "the store's own suite covers them",
         fresh_clients: "the store's own suite covers them",
         waitlist: yes,
+        recent_runs: "the store's own suite covers them",
     }
 }

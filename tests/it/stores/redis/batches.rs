@@ -7,6 +7,7 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, Lease, Released, Waiting};
 use lockattr::store::{RedisStore, Store, Wake, run_in_background};
 use lockattr::{Locker, Moment};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::stores::common::{TTL, error_cause, lease, must_acquire, owner_with_version, wait_for_wake};
@@ -26,11 +27,11 @@ async fn run_concurrently<T: Send + 'static>(
 }
 
 async fn acquire(store: RedisStore, lease: Lease) -> Result<Acquired, String> {
-    store.acquire(&lease).await.map_err(|error| error_cause(&error))
+    store.acquire_one(&lease).await.map_err(|error| error_cause(&error))
 }
 
 async fn release(store: RedisStore, lease: Lease) -> Released {
-    store.release(&lease, None).await.unwrap()
+    store.release_one(&lease, None).await.unwrap()
 }
 
 fn script_calls(server: &Server) -> usize {
@@ -45,7 +46,7 @@ pub(super) async fn send_in_batch<T>(store: &RedisStore, request: impl Future<Ou
     let (resume, paused) = std::sync::mpsc::channel::<()>();
     let pause = run_in_background(async move { Ok(paused.recv()) });
     let other = lease("companion");
-    tokio::join!(pause, request, store.release(&other, None), async { drop(resume) }).1
+    tokio::join!(pause, request, store.release_one(&other, None), async { drop(resume) }).1
 }
 
 /// The batch swallows the errors of the scripts that it embeds, and the store then gets the right response by resending
@@ -61,17 +62,17 @@ async fn no_healthy_request_of_a_batch_is_resent_alone() {
     let mut in_flight: Vec<_> = (0..64).map(|_| Box::pin(store.inspect("other"))).collect();
     in_flight
         .retain_mut(|request| request.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-    send_in_batch(&store, store.acquire(&lease("first"))).await.unwrap();
+    send_in_batch(&store, store.acquire_one(&lease("first"))).await.unwrap();
 
     let acquire = async |lease: &Lease, expected: &str| {
-        assert_one_message(&server, &store, store.acquire(lease), expected).await;
+        assert_one_message(&server, &store, store.acquire_one(lease), expected).await;
     };
     let join = async |lease: &Lease, stays: Duration, expected: &str| {
         let waiting = Waiting::new(watch.number(), Moment::now(), stays);
         assert_one_message(&server, &store, store.join(lease, waiting), expected).await;
     };
     let release = async |lease: &Lease, min_hold: Option<Duration>, expected: &str| {
-        assert_one_message(&server, &store, store.release(lease, min_hold), expected).await;
+        assert_one_message(&server, &store, store.release_one(lease, min_hold), expected).await;
     };
 
     // A key with a queue.
@@ -229,7 +230,7 @@ async fn full_memory_rejects_acquisitions_but_not_releases() {
         let store = store.clone();
         async move {
             let new = lease(&format!("new:{n}"));
-            tokio::join!(store.release(&held, None), store.acquire(&new))
+            tokio::join!(store.release_one(&held, None), store.acquire_one(&new))
         }
     });
     for (released, acquired) in run_concurrently(uses).await {

@@ -6,6 +6,7 @@ use lockattr::lease::{Acquired, Released};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Feature, RedisStore, Store, Wake};
 use lockattr::{LockBuilder, Locker};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::servers::free_port;
@@ -28,13 +29,10 @@ pub(in crate::stores) async fn node() -> (Server, RedisStore) {
 async fn records_in_all_slots_are_listed_and_removed() {
     let (_server, store) = node().await;
     let leases: Vec<_> = (0..30).map(|n| lease(&format!("job:{n:02}"))).collect();
-    assert!(matches!(
-        store.acquire_many(&leases).await.unwrap(),
-        lockattr::lease::AcquiredMany::Granted { .. }
-    ));
+    assert!(matches!(store.acquire_many(&leases).await.unwrap(), Acquired::Granted { .. }));
     let listed = store.list(ListRequest::new("job:", None, 100)).await.unwrap();
     assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
-    assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
+    assert_eq!(store.release_many(&leases, None).await.unwrap(), Released::Released);
     let mut removed = 0;
     while removed < 30 {
         removed += store.collect(Duration::ZERO, 7).await.unwrap();
@@ -49,9 +47,9 @@ async fn a_release_notifies_watchers() {
     let mut watch = other.watch().unwrap();
     wait_for_wake(&mut watch, &Wake::Missed).await;
     let job = lease("job");
-    store.acquire(&job).await.unwrap();
-    assert!(matches!(other.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
-    store.release(&job, None).await.unwrap();
+    store.acquire_one(&job).await.unwrap();
+    assert!(matches!(other.acquire_one(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    store.release_one(&job, None).await.unwrap();
     tokio::time::timeout(TTL, wait_for_wake(&mut watch, &Wake::Freed(job.key))).await.unwrap();
 }
 

@@ -32,9 +32,9 @@ async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
             for lease in [&used, &kept, &window, &free] {
                 must_acquire(&store, lease).await;
             }
-            store.release(&kept, Some(TTL)).await.unwrap();
-            store.release(&window, None).await.unwrap();
-            store.release(&free, None).await.unwrap();
+            store.release_one(&kept, Some(TTL)).await.unwrap();
+            store.release_one(&window, None).await.unwrap();
+            store.release_one(&free, None).await.unwrap();
             held.extend([used, kept, window]);
             freed.push(free);
         }
@@ -56,7 +56,7 @@ async fn eviction_spares_held_keys_minimum_holds_and_used_windows() {
         for lease in &held {
             let mut rival = lease.clone();
             rival.owner = Owner::random();
-            let response = store.acquire(&rival).await.unwrap();
+            let response = store.acquire_one(&rival).await.unwrap();
             assert!(matches!(response, Acquired::Taken { .. }), "{policy}: {} is {response:?}", lease.key);
         }
     }
@@ -80,19 +80,19 @@ async fn unused_records_get_a_redis_ttl() {
             used("job");
             store.renew(&job).await.unwrap();
             used("job");
-            store.release(&job, None).await.unwrap();
+            store.release_one(&job, None).await.unwrap();
             lasts("job", WEEK_MS - 10_000);
         }
 
         let (mut daily, kept) = (lease("daily"), lease("kept"));
         daily.once_per = Some(TTL * 60 * 24 * 30);
         must_acquire(&store, &daily).await;
-        store.release(&daily, None).await.unwrap();
+        store.release_one(&daily, None).await.unwrap();
         let left = server.query::<i64>(&["PTTL", "daily"]);
         assert!(if is_safe { left > WEEK_MS } else { left == -1 }, "{policy}: {left}");
 
         must_acquire(&store, &kept).await;
-        store.release(&kept, Some(TTL)).await.unwrap();
+        store.release_one(&kept, Some(TTL)).await.unwrap();
         used("kept");
     }
 }
@@ -122,7 +122,7 @@ async fn a_waiter_finds_the_key_free_although_the_queue_is_full() {
     let (watch, held) = (store.watch().unwrap(), lease("job"));
     must_acquire(&store, &held).await;
     let late = fill_queue(&store, &watch, TTL).await;
-    store.release(&held, None).await.unwrap();
+    store.release_one(&held, None).await.unwrap();
     must_acquire(&store, &late).await;
 }
 
@@ -159,7 +159,7 @@ async fn the_retention_option_sets_the_redis_ttl() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     server.execute(&["PERSIST", "next"]);
-    store.release(&held, None).await.unwrap();
+    store.release_one(&held, None).await.unwrap();
     let left = server.query::<i64>(&["PTTL", "next"]);
     assert!((7_200_000..=7_270_000).contains(&left), "{left}");
 }
@@ -200,7 +200,7 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
     assert_eq!(binary, redis::Value::Int(1));
 
     for key in ["text", "hash", "empty"] {
-        let error = store.acquire(&lease(key)).await.unwrap_err();
+        let error = store.acquire_one(&lease(key)).await.unwrap_err();
         assert!(!error.is_unknown() && error_cause(&error).contains("did not write"), "{key}: {error:?}");
         assert!(!error.is_retryable(), "{key}: {error:?}");
     }
@@ -210,7 +210,7 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
     for key in ["hash", "empty", "free"] {
         assert_eq!(store.inspect(key).await.unwrap(), None, "{key}");
         assert!(matches!(store.renew(&lease(key)).await, Ok(lockattr::lease::Renewed::Lost)));
-        store.release(&lease(key), None).await.unwrap();
+        store.release_one(&lease(key), None).await.unwrap();
         store.force_release(key, FencingToken::new(1)).await.unwrap();
     }
 
@@ -285,7 +285,7 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
     let (held, free) = (lease("held"), lease("free"));
     let token = must_acquire(&store, &held).await;
     must_acquire(&store, &free).await;
-    store.release(&free, None).await.unwrap();
+    store.release_one(&free, None).await.unwrap();
 
     // These times are an hour ahead, as if the server had written them before its clock was set back.
     let ahead: Vec<i64> = server.query(&["TIME"]);
@@ -293,7 +293,7 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
     server.execute(&["HSET", "held", "expires", &ahead, "granted", &ahead, "lockattr", &ahead]);
     server.execute(&["HSET", "free", "expires", &format!("-{ahead}"), "lockattr", &ahead]);
 
-    match store.acquire(&lease("held")).await.unwrap() {
+    match store.acquire_one(&lease("held")).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= TTL, "{remaining:?}"),
         other => panic!("{other:?}"),
     }
@@ -302,7 +302,7 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
         other => panic!("{other:?}"),
     }
 
-    store.release(&held, None).await.unwrap();
+    store.release_one(&held, None).await.unwrap();
     for key in ["held", "free"] {
         assert_eq!(
             must_acquire(&store, &lease(key)).await.get(),
@@ -342,15 +342,15 @@ async fn a_minimum_hold_of_readers_needs_no_lock_delay() {
     let mut careful = lease("job");
     careful.lock_delay = TTL;
     let keep = Duration::from_millis(500);
-    store.release(&readers[0], Some(keep)).await.unwrap();
-    let left = async || match store.acquire(&careful).await.unwrap() {
+    store.release_one(&readers[0], Some(keep)).await.unwrap();
+    let left = async || match store.acquire_one(&careful).await.unwrap() {
         Acquired::Taken { remaining, .. } => remaining,
         // On a slow machine, the hold may be over already.
         Acquired::Granted { .. } => Duration::ZERO,
         other => panic!("{other:?}"),
     };
     assert!(left().await > TTL, "the other reader may crash");
-    store.release(&readers[1], Some(keep)).await.unwrap();
+    store.release_one(&readers[1], Some(keep)).await.unwrap();
     assert!(left().await <= keep);
     tokio::time::sleep(keep).await;
     must_acquire(&store, &careful).await;

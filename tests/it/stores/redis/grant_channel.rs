@@ -7,6 +7,7 @@ use std::time::Duration;
 use lockattr::Moment;
 use lockattr::lease::{Acquired, Waiting};
 use lockattr::store::{RedisStore, Store, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -94,7 +95,7 @@ async fn the_late_grant_to_a_cancelled_waiter_is_released_after_a_half_open_reco
     arm.store(true, Ordering::SeqCst);
     store.join(&waiter, waiting).await.unwrap_err();
     wait_for_wake(&mut watch, &Wake::Missed).await;
-    eventually(async || store.release(&waiter, None).await).await;
+    eventually(async || store.release_one(&waiter, None).await).await;
     drop(watch);
 
     let (mut old_connection, request) = half_open.recv().await.unwrap();
@@ -103,7 +104,7 @@ async fn the_late_grant_to_a_cancelled_waiter_is_released_after_a_half_open_reco
     let owner = waiter.owner.as_uuid().simple().to_string();
     wait_until(|| field("queue").contains(&owner)).await;
 
-    holder.release(&job, None).await.unwrap();
+    holder.release_one(&job, None).await.unwrap();
     assert_eq!(field("owner"), owner);
     // A released record has a negative expiry.
     timeout(TTL / 2, wait_until(|| field("expires").starts_with('-'))).await.expect("the grant is stranded");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use lockattr::Locker;
 use lockattr::lease::Acquired;
 use lockattr::store::{Credentials, QuorumOptions, RedisOptions, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
 use crate::stores::common::{call_every_method, eventually, lease, permanent_error, retryable_error};
@@ -31,7 +32,7 @@ async fn a_rotated_password_is_picked_up() {
         *password.lock().unwrap() = next;
         server.execute(&["CLIENT", "KILL", "USER", "ann"]);
         // The first request may find the connection broken.
-        let response = eventually(async || store.acquire(&lease(next)).await).await;
+        let response = eventually(async || store.acquire_one(&lease(next)).await).await;
         assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
     }
 

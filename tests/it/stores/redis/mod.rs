@@ -63,5 +63,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
+        waitlist: "waiters poll",
+        recent_runs: "a quorum lists no runs",
     }
 }

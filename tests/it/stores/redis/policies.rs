@@ -4,6 +4,7 @@ use lockattr::Locker;
 use lockattr::lease::{Mode, Released, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::{Server, lease};
 use crate::stores::common::{error_cause, eventually, must_acquire};
@@ -27,16 +28,16 @@ async fn a_policy_that_turns_unsafe_stops_new_locks_and_spares_held_ones() {
     server.execute(&["CLIENT", "KILL", "TYPE", "normal"]);
     for (held, new) in held.iter().zip(&new) {
         assert_ne!(eventually(async || store.renew(held).await).await, Renewed::Lost);
-        let error = store.acquire(new).await.unwrap_err();
+        let error = store.acquire_one(new).await.unwrap_err();
         assert!(!error.is_unknown() && error_cause(&error).contains("maxmemory-policy"), "{error:?}");
-        assert_eq!(store.release(held, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(held, None).await.unwrap(), Released::Released);
     }
 
     // An audit reads the policy over the open connection, as the store does once a minute.
     for (policy, is_safe) in [("noeviction", true), ("allkeys-lru", false)] {
         server.execute(&["CONFIG", "SET", "maxmemory-policy", policy]);
         store.audit().await.unwrap();
-        assert_eq!(store.acquire(&lease(policy)).await.is_ok(), is_safe, "{policy}");
+        assert_eq!(store.acquire_one(&lease(policy)).await.is_ok(), is_safe, "{policy}");
     }
 }
 

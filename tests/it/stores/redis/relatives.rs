@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::store::{Feature, RedisStore, Store as _};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -83,7 +84,7 @@ async fn a_duplicated_response_is_not_the_next_grant() {
     };
     let store = RedisStore::connect(&imitate(&server, UNCHANGED, repeat_first_grant).await).await.unwrap();
     must_acquire(&store, &lease("free")).await;
-    assert!(store.acquire(&lease("held")).await.unwrap_err().is_unknown());
+    assert!(store.acquire_one(&lease("held")).await.unwrap_err().is_unknown());
 }
 
 /// Like Kvrocks, but without a version that gives it away.

@@ -20,9 +20,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use lockattr::Moment;
-use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Holder, Lease, Owner, RecordState, Released, Remark, Turn, Waiting,
-};
+use lockattr::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState, Released, Turn, Waiting};
+use lockattr::store::custom::TakenReason;
 use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
 use lockattr_runtime::store::StoreExt as _;
 use uuid::Uuid;
@@ -80,6 +79,21 @@ struct Sequence<'a> {
     /// The owners that have held each key, oldest first.
     past_owners: BTreeMap<Arc<str>, Vec<Owner>>,
     trace: Vec<String>,
+}
+
+/// Removes the hints from both responses, and the last holder of a used window if Redis has forgotten it.
+fn comparable(redis: Acquired, memory: Acquired) -> (Acquired, Acquired) {
+    let forgotten = TakenReason::WindowUsed(Some(Arc::default()));
+    let is_forgotten = matches!(&redis, Acquired::Taken { reason, .. } if *reason == forgotten);
+    let strip = |response| match response {
+        Acquired::Taken { index, remaining, holder, reason, queued, .. } => {
+            let is_window = matches!(reason, TakenReason::WindowUsed(_));
+            let reason = if is_forgotten && is_window { forgotten.clone() } else { reason };
+            Acquired::taken(remaining, holder, reason).with_index(index).with_queued(queued)
+        }
+        response => response,
+    };
+    (strip(redis), strip(memory))
 }
 
 impl Sequence<'_> {
@@ -148,8 +162,8 @@ impl Sequence<'_> {
                 Lease::new(&*key, Owner::from_uuid(Uuid::from_bytes(bytes)), Duration::from_secs(1));
             lease.once_per = Some(Duration::from_secs(2));
 
-            let first = load.send(redis, redis.acquire(&lease)).await.unwrap();
-            self.assert_same(&format!("start {lease:?}"), &first, &memory.acquire(&lease).await.unwrap());
+            let first = load.send(redis, redis.acquire_one(&lease)).await.unwrap();
+            self.assert_same(&format!("start {lease:?}"), &first, &memory.acquire_one(&lease).await.unwrap());
 
             lease.is_success = self.rng.percent(50);
             lease.is_holder_dead = self.rng.percent(20);
@@ -157,11 +171,11 @@ impl Sequence<'_> {
                 if self.rng.percent(30) {
                     self.send_operator_request(redis, memory, &key).await;
                 } else {
-                    let first = load.send(redis, redis.release(&lease, None)).await.unwrap();
+                    let first = load.send(redis, redis.release_one(&lease, None)).await.unwrap();
                     self.assert_same(
                         &format!("end {lease:?}"),
                         &first,
-                        &memory.release(&lease, None).await.unwrap(),
+                        &memory.release_one(&lease, None).await.unwrap(),
                     );
                 }
 
@@ -200,25 +214,19 @@ impl Sequence<'_> {
                 let first = if joins {
                     load.send(one, one.join(&lease, wait(&redis.watch))).await
                 } else {
-                    load.send(one, one.acquire(&lease)).await
+                    load.send(one, one.acquire_one(&lease)).await
                 };
-                let redis_remark = lease.take_remark();
                 let second = if joins {
                     other.join(&lease, wait(&memory.watch)).await
                 } else {
-                    other.acquire(&lease).await
+                    other.acquire_one(&lease).await
                 };
 
-                let responses = (first.unwrap(), second.unwrap());
+                let responses = comparable(first.unwrap(), second.unwrap());
                 if is_forgotten && responses.0 == Acquired::Spent && responses.1 != Acquired::Spent {
                     return false;
                 }
                 self.assert_same(&format!("{lease:?}, {entry_ttl:?}"), &responses.0, &responses.1);
-                match lease.take_remark() {
-                    Some(Remark::WindowUsed(_))
-                        if redis_remark == Some(Remark::WindowUsed(Some(Arc::default()))) => {}
-                    remark => self.assert_same("remark", &redis_remark, &remark),
-                }
                 if matches!(responses.1, Acquired::Granted { .. }) {
                     self.record_grant(&lease);
                 }
@@ -229,10 +237,12 @@ impl Sequence<'_> {
                     lease.key = key;
                     lease
                 });
-                let responses =
-                    (one.acquire_many(&leases).await.unwrap(), other.acquire_many(&leases).await.unwrap());
+                let responses = comparable(
+                    one.acquire_many(&leases).await.unwrap(),
+                    other.acquire_many(&leases).await.unwrap(),
+                );
 
-                let is_spent = matches!(responses.0, AcquiredMany::Spent { .. });
+                let is_spent = matches!(responses.0, Acquired::Spent);
                 if is_spent
                     && responses.0 != responses.1
                     && leases.iter().any(|lease| self.is_forgotten(lease))
@@ -240,7 +250,7 @@ impl Sequence<'_> {
                     return false;
                 }
                 self.assert_same(&format!("both: {lease:?}"), &responses.0, &responses.1);
-                if matches!(responses.1, AcquiredMany::Granted { .. }) {
+                if matches!(responses.1, Acquired::Granted { .. }) {
                     for lease in &leases {
                         self.record_grant(lease);
                     }
@@ -257,8 +267,8 @@ impl Sequence<'_> {
                 let mut lease = lease;
                 lease.is_success = self.rng.percent(50);
                 let responses = (
-                    load.send(one, one.release(&lease, keep)).await.unwrap(),
-                    other.release(&lease, keep).await.unwrap(),
+                    load.send(one, one.release_one(&lease, keep)).await.unwrap(),
+                    other.release_one(&lease, keep).await.unwrap(),
                 );
                 self.assert_same(&format!("release {lease:?}, {keep:?}"), &responses.0, &responses.1);
 
@@ -322,7 +332,7 @@ async fn compare(load: Load) -> bool {
 
     // Nobody is queued until the server has confirmed the subscription.
     let (holder, waiter) = (crate::stores::common::lease("held"), crate::stores::common::lease("held"));
-    redis.store.acquire(&holder).await.unwrap();
+    redis.store.acquire_one(&holder).await.unwrap();
     let waiting = Waiting::new(redis.watch.number(), Moment::now(), TTL);
     crate::stores::common::eventually(async || match redis.store.join(&waiter, waiting).await.unwrap() {
         Acquired::Taken { queued: true, .. } => Ok(()),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::store::Store;
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::runtime::{Builder, Runtime};
 
 use super::server::Server;
@@ -45,7 +46,7 @@ fn runtimes_share_one_connection_that_outlives_them() {
     let job = lease("job");
     for runtime in [&first, &second] {
         let (store, job) = (store.clone(), job.clone());
-        let acquired = run_on(runtime, async move { store.acquire(&job).await.unwrap() });
+        let acquired = run_on(runtime, async move { store.acquire_one(&job).await.unwrap() });
         assert!(matches!(acquired, Acquired::Granted { .. }));
     }
     assert_eq!(connections(&server), 1);
@@ -55,7 +56,7 @@ fn runtimes_share_one_connection_that_outlives_them() {
     });
     drop(second);
     runtime(1).block_on(async {
-        assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
     });
 }
 

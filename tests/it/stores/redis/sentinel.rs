@@ -5,6 +5,7 @@ use std::time::Duration;
 use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::redis::Client;
 use lockattr::store::{Level, RedisOptions, RedisStore, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::server::{self, Server, lease};
 use crate::servers::redis::Redis;
@@ -57,7 +58,7 @@ async fn a_former_primary_cannot_grant_when_a_replica_is_required() {
     let open = async |url: &str| RedisStore::connect(url).await.unwrap();
     let (safe, unsafe_) = (open(&format!("{url}&replicas=1")).await, open(&url).await);
     let held = lease("held");
-    assert!(matches!(safe.acquire(&held).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(safe.acquire_one(&held).await, Ok(Acquired::Granted { .. })));
     let level = async |store: &RedisStore| store.audit().await.unwrap().level;
     assert_eq!((level(&safe).await, level(&unsafe_).await), (Level::P2, Level::None));
 
@@ -66,26 +67,26 @@ async fn a_former_primary_cannot_grant_when_a_replica_is_required() {
     let primary = watched.wait_for_promotion(former).unwrap();
     let elsewhere = open(&url).await;
     assert!(
-        matches!(elsewhere.acquire(&lease("held")).await, Ok(Acquired::Taken { .. })),
+        matches!(elsewhere.acquire_one(&lease("held")).await, Ok(Acquired::Taken { .. })),
         "it was forgotten"
     );
     for key in ["job", "other"] {
-        assert!(matches!(elsewhere.acquire(&lease(key)).await, Ok(Acquired::Granted { .. })));
+        assert!(matches!(elsewhere.acquire_one(&lease(key)).await, Ok(Acquired::Granted { .. })));
     }
     watched.servers[former].resume().unwrap();
     // This is why the option exists.
-    assert!(matches!(unsafe_.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(unsafe_.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })));
     let late = lease("other");
-    let error = safe.acquire(&late).await.unwrap_err();
+    let error = safe.acquire_one(&late).await.unwrap_err();
     assert!(error.is_unknown() && error_cause(&error).contains("0 of the 1 replicas"), "{error:?}");
-    let response = eventually(async || safe.acquire(&late).await).await;
+    let response = eventually(async || safe.acquire_one(&late).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
 
     // The new primary has no replica yet.
     assert!(safe.renew(&held).await.is_err_and(|error| error.is_unknown()));
     watched.demote(former, primary).unwrap();
     assert!(matches!(eventually(async || safe.renew(&held).await).await, Renewed::Renewed { .. }));
-    assert_eq!(safe.release(&held, None).await.unwrap(), Released::Released);
+    assert_eq!(safe.release_one(&held, None).await.unwrap(), Released::Released);
 }
 
 /// A former primary that was partitioned from its replicas is reachable again, before it has learned of the new one.
@@ -98,7 +99,7 @@ async fn the_store_moves_from_a_primary_that_rejects_writes_to_the_new_one() {
 
     former.execute(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     let refused = async || {
-        let error = store.acquire(&lease("job")).await.unwrap_err();
+        let error = store.acquire_one(&lease("job")).await.unwrap_err();
         assert!(!error.is_unknown() && error_cause(&error).contains("`min-replicas-to-write`"), "{error:?}");
         let clients: String = former.query(&["CLIENT", "LIST"]);
         // `cmd` is the last command, which may be a health check by now.
@@ -118,7 +119,7 @@ async fn the_store_moves_from_a_primary_that_rejects_writes_to_the_new_one() {
     let send = |command: &[&str]| Redis::send(sentinel.endpoint.address(), command).unwrap();
     send(&["SENTINEL", "REMOVE", "locks"]);
     send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
-    let response = eventually(async || store.acquire(&lease("job")).await).await;
+    let response = eventually(async || store.acquire_one(&lease("job")).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
@@ -129,14 +130,14 @@ async fn the_store_leaves_a_replaced_primary_that_still_responds() {
     let sentinel = Sentinel { primary: former.port(), quorum: 1, options: Vec::new() };
     let sentinel = servers::Server::start(sentinel).unwrap();
     let store = RedisStore::connect(&sentinel.url()).await.unwrap();
-    store.acquire(&lease("job")).await.unwrap();
+    store.acquire_one(&lease("job")).await.unwrap();
     let send = |command: &[&str]| Redis::send(sentinel.endpoint.address(), command).unwrap();
     send(&["SENTINEL", "REMOVE", "locks"]);
     send(&["SENTINEL", "MONITOR", "locks", "127.0.0.1", &next.port().to_string(), "1"]);
     // Less than the lease: after that the former primary would grant the key too.
     for _ in 0..300 {
         // Requests fail while the store reconnects.
-        if let Ok(Acquired::Granted { .. }) = store.acquire(&lease("job")).await {
+        if let Ok(Acquired::Granted { .. }) = store.acquire_one(&lease("job")).await {
             return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -149,11 +150,11 @@ async fn a_lock_outlives_its_primary() {
     let mut watched = SentinelGroup::start(1).unwrap();
     let store = RedisStore::connect(&format!("{}&replicas=1", watched.url())).await.unwrap();
     let held = lease("held");
-    assert!(matches!(store.acquire(&held).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&held).await, Ok(Acquired::Granted { .. })));
     let former = watched.primary().unwrap();
     watched.servers[former].kill().unwrap();
     let primary = watched.wait_for_promotion(former).unwrap();
-    let response = eventually(async || store.acquire(&lease("held")).await).await;
+    let response = eventually(async || store.acquire_one(&lease("held")).await).await;
     assert!(matches!(response, Acquired::Taken { .. }), "{response:?}");
     watched.servers[former].restart().unwrap();
     watched.demote(former, primary).unwrap();
@@ -188,10 +189,10 @@ async fn sentinel_misconfigurations_are_explained() {
     assert!(refused(&named("locks")).await.contains("sentinel_password="));
     let url = format!("{}?sentinel_password=other%3A%40", named("locks"));
     let store = RedisStore::connect(&url).await.unwrap();
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })));
 
     let client = Client::open("redis://:hunter2@any").unwrap();
     let sentinels = [Client::open(format!("redis://:other%3A%40@{address}")).unwrap()];
     let store = RedisOptions::new().open_sentinel(&client, "locks", sentinels);
-    assert!(matches!(store.acquire(&lease("job")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
 }

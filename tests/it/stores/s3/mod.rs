@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::store::{S3Store, Store};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{lease, must_acquire};
 use crate::servers::Server;
@@ -67,8 +68,8 @@ async fn other_objects_are_never_changed() {
     }
     let (store, held) = (open_store("foreign".to_owned()).await, lease("k"));
     must_acquire(&store, &held).await;
-    store.release(&held, None).await.unwrap();
-    store.acquire(&lease("taken")).await.unwrap_err();
+    store.release_one(&held, None).await.unwrap();
+    store.acquire_one(&lease("taken")).await.unwrap_err();
     assert_eq!(store.collect(Duration::ZERO, 10).await.unwrap(), 1);
     assert_eq!(paths.map(|path| request(server(), "GET", &path, "").unwrap()), ["precious"; 4]);
 }

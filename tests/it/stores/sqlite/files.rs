@@ -10,6 +10,7 @@ use lockattr::lease::{Acquired, Lease, Owner, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{SqliteOptions, SqliteStore, Store};
 use lockattr::{LockError, Locker};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Executor as _};
 use tempfile::TempDir;
@@ -22,7 +23,7 @@ pub(super) fn lease(key: &str) -> Lease {
 
 /// `None` if the request has queued for so long that the store has refused it unsent, as on a slow machine.
 async fn is_granted_if_sent(store: &SqliteStore, lease: &Lease) -> Option<bool> {
-    match store.acquire(lease).await {
+    match store.acquire_one(lease).await {
         Err(error) if !error.is_unknown() && error.source().unwrap().to_string().contains("overloaded") => {
             None
         }
@@ -212,7 +213,7 @@ async fn requests_time_out_on_a_locked_database_and_work_afterwards() {
     let mut waiting = tokio::task::JoinSet::new();
     for request in requests.clone() {
         let store = store.clone();
-        waiting.spawn(async move { store.acquire(&request).await });
+        waiting.spawn(async move { store.acquire_one(&request).await });
     }
     let limit = Duration::from_secs(20);
     let responses = tokio::time::timeout(limit, waiting.join_all()).await.expect("none waits for ever");
@@ -300,10 +301,10 @@ async fn a_missing_table_or_a_damaged_record_is_an_error_not_busy() {
     assert!(is_granted(&store, &held).await);
     let mut shell = raw_connection(&path).await;
     shell.execute("update lockattr_lock set owner = x'0102'").await.unwrap();
-    assert!(store.acquire(&lease("k")).await.is_err());
-    assert!(store.release(&held, None).await.is_err());
+    assert!(store.acquire_one(&lease("k")).await.is_err());
+    assert!(store.release_one(&held, None).await.is_err());
     shell.execute("drop table lockattr_lock").await.unwrap();
-    assert!(store.acquire(&lease("k")).await.is_err());
+    assert!(store.acquire_one(&lease("k")).await.is_err());
     assert!(store.renew(&held).await.is_err());
     let wait = Duration::from_secs(60);
     let started = std::time::Instant::now();

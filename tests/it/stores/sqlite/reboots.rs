@@ -6,9 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::Moment;
-use lockattr::lease::{
-    Acquired, AcquiredMany, FencingToken, Lease, Mode, Owner, RecordState, Released, Renewed,
-};
+use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Owner, RecordState, Released, Renewed};
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Level, SqliteOptions, SqliteStore, Store};
 use lockattr_runtime::store::StoreExt as _;
@@ -56,7 +54,7 @@ fn lease(key: &str) -> Lease {
 }
 
 async fn try_acquire(store: &SqliteStore, lease: &Lease) -> Option<FencingToken> {
-    match store.acquire(lease).await.unwrap() {
+    match store.acquire_one(lease).await.unwrap() {
         Acquired::Granted { token, .. } => Some(token),
         _ => None,
     }
@@ -79,7 +77,7 @@ async fn after_a_reboot_every_key_is_free_at_once() {
     let new = rebooted.open(&path, "new").await;
     assert_eq!(new.list(ListRequest::new("", None, 10)).await.unwrap(), []);
     assert_eq!(new.renew(&dead).await.unwrap(), Renewed::Lost);
-    assert_eq!(new.acquire(&dead).await.unwrap(), Acquired::Spent);
+    assert_eq!(new.acquire_one(&dead).await.unwrap(), Acquired::Spent);
     let mut careful = waiting;
     careful.lock_delay = SECOND;
     assert!(try_acquire(&new, &careful).await.is_some_and(|next| next > token));
@@ -110,7 +108,7 @@ async fn a_minimum_hold_outlives_a_reboot() {
     };
     for done in [lease("k"), limited()] {
         try_acquire(&old, &done).await.unwrap();
-        assert_eq!(old.release(&done, Some(TTL)).await.unwrap(), Released::Released);
+        assert_eq!(old.release_one(&done, Some(TTL)).await.unwrap(), Released::Released);
     }
 
     let rebooted = Machine::new(5 * SECOND, NOON + TTL / 2);
@@ -130,7 +128,7 @@ async fn a_pause_ends_on_time_after_a_reboot() {
     let mut run = lease("k");
     run.once_per = Some(SECOND);
     try_acquire(&old, &run).await.unwrap();
-    old.release(&run, None).await.unwrap();
+    old.release_one(&run, None).await.unwrap();
     old.pause("k", TTL).await.unwrap();
 
     let rebooted = Machine::new(5 * SECOND, NOON + TTL / 2);
@@ -158,9 +156,9 @@ async fn a_permits_minimum_hold_ends_on_time_after_a_reboot() {
     for lease in [&brief, &long] {
         try_acquire(&old, lease).await.unwrap();
     }
-    old.release(&brief, Some(TTL)).await.unwrap();
+    old.release_one(&brief, Some(TTL)).await.unwrap();
     machine.advance(TTL * 5 / 6);
-    old.release(&long, None).await.unwrap();
+    old.release_one(&long, None).await.unwrap();
 
     let new = Machine::new(5 * SECOND, NOON + TTL).open(&path, "new").await;
     for _ in 0..2 {
@@ -181,10 +179,10 @@ async fn a_wall_clock_that_is_behind_after_a_reboot_costs_one_ttl_at_most() {
     let new = rebooted.open(&path, "new").await;
     let (alone, several) = (lease("alone"), [lease("free"), lease("one of several")]);
     assert!(try_acquire(&new, &alone).await.is_none());
-    assert!(matches!(new.acquire_many(&several).await.unwrap(), AcquiredMany::Taken { .. }));
+    assert!(matches!(new.acquire_many(&several).await.unwrap(), Acquired::Taken { .. }));
     rebooted.advance(TTL);
     assert!(try_acquire(&new, &alone).await.is_some());
-    assert!(matches!(new.acquire_many(&several).await.unwrap(), AcquiredMany::Granted { .. }));
+    assert!(matches!(new.acquire_many(&several).await.unwrap(), Acquired::Granted { .. }));
 }
 
 #[tokio::test]
@@ -218,7 +216,7 @@ async fn a_clock_that_goes_back_costs_one_ttl_at_most() {
     try_acquire(&store, &lease("k")).await.unwrap();
     machine.set_uptime_back(3600 * SECOND);
     let attempt = lease("k");
-    match store.acquire(&attempt).await.unwrap() {
+    match store.acquire_one(&attempt).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert_eq!(remaining, TTL),
         other => panic!("{other:?}"),
     }
@@ -236,7 +234,7 @@ async fn a_wall_clock_that_goes_back_does_not_shrink_tokens() {
     let first = lease("k");
     let token = try_acquire(&now, &first).await.unwrap();
     assert_eq!(token.get(), u64::try_from(NOON.as_micros()).unwrap());
-    now.release(&first, None).await.unwrap();
+    now.release_one(&first, None).await.unwrap();
     let earlier = Machine::new(20 * SECOND, YESTERDAY).open(&path, "boot").await;
     assert_eq!(try_acquire(&earlier, &lease("k")).await.map(FencingToken::get), Some(token.get() + 1));
 }

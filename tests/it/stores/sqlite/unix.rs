@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use lockattr::lease::{Released, Renewed};
 use lockattr::store::{SqliteStore, Store, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use tempfile::TempDir;
 
 use super::files::{assert_open_fails, contents, create_lock_file, is_granted, lease};
@@ -89,7 +90,7 @@ async fn each_key_has_one_holder_after_the_open_file_is_deleted() {
     assert!(!is_granted(&old, &lease("k")).await);
     assert!(!is_granted(&new, &lease("k")).await);
     assert!(matches!(old.renew(&after).await.unwrap(), Renewed::Renewed { .. }));
-    assert!(old.release(&after, None).await.is_ok());
+    assert!(old.release_one(&after, None).await.is_ok());
     assert!(is_granted(&new, &lease("k")).await);
 }
 
@@ -130,7 +131,7 @@ async fn a_file_replaced_under_a_store_is_noticed() {
 
     fs::remove_file(&path).unwrap();
     fs::write(&path, "something else entirely, with more than a hundred bytes: ".repeat(20)).unwrap();
-    let error = store.acquire(&lease("k")).await.unwrap_err();
+    let error = store.acquire_one(&lease("k")).await.unwrap_err();
     assert!(!error.is_unknown());
     assert!(fs::read_to_string(&path).unwrap().starts_with("something else entirely"));
 }
@@ -145,7 +146,7 @@ async fn waiters_are_notified_without_an_extra_file_even_after_a_deletion() {
         wait_for_wake(&mut watch, &Wake::Missed).await;
         let job = lease("job");
         assert!(is_granted(&holder, &job).await && !is_granted(&waiter, &lease("job")).await);
-        assert_eq!(holder.release(&job, None).await.unwrap(), Released::Released);
+        assert_eq!(holder.release_one(&job, None).await.unwrap(), Released::Released);
         wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
         let files = contents(directory.path());
         assert_eq!(files.len(), 3, "the database, its log and the index: {:?}", files.keys());
@@ -174,7 +175,7 @@ async fn waiters_are_notified_after_their_directory_was_replaced() {
     wait_for_wake(&mut watch, &Wake::Missed).await;
     let job = lease("job");
     assert!(is_granted(&holder, &job).await && !is_granted(&waiter, &lease("job")).await);
-    assert_eq!(holder.release(&job, None).await.unwrap(), Released::Released);
+    assert_eq!(holder.release_one(&job, None).await.unwrap(), Released::Released);
     wait_for_wake(&mut watch, &Wake::Freed("job".into())).await;
 }
 

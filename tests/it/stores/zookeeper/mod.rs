@@ -10,6 +10,7 @@ use lockattr::Locker;
 use lockattr::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renewed};
 use lockattr::store::{Cells as _, Level, Store, ZooKeeperOptions, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
+use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{self, permanent_error};
 use super::marker_stores;
@@ -87,11 +88,16 @@ async fn a_killed_holders_key_is_free_for_a_process_that_has_never_seen_it() {
     }
     // The child keeps renewing, so the key stays held.
     tokio::time::sleep(TTL * 2).await;
-    assert!(matches!(store_at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    assert!(matches!(
+        store_at("killed").await.acquire_one(&lease("job")).await.unwrap(),
+        Acquired::Taken { .. }
+    ));
     drop(holder);
     let killed = Instant::now();
-    while !matches!(store_at("killed").await.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. })
-    {
+    while !matches!(
+        store_at("killed").await.acquire_one(&lease("job")).await.unwrap(),
+        Acquired::Granted { .. }
+    ) {
         assert!(killed.elapsed() < STEP_TIMEOUT, "its session does not end");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -110,11 +116,11 @@ async fn a_key_expires_on_time_across_a_server_restart() {
     let mut server = Server::start(ZooKeeper::standalone()).unwrap();
     let store = store(&server.url()).await;
     let (started, held) = (Instant::now(), Lease::new("job", Owner::random(), TTL * 4));
-    store.acquire(&held).await.unwrap();
+    store.acquire_one(&held).await.unwrap();
     tokio::time::sleep(TTL * 2).await;
     server.kill().unwrap();
     while started.elapsed() < TTL * 3 {
-        assert!(store.release(&held, None).await.unwrap_err().is_retryable());
+        assert!(store.release_one(&held, None).await.unwrap_err().is_retryable());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     server.restart().unwrap();
@@ -122,7 +128,7 @@ async fn a_key_expires_on_time_across_a_server_restart() {
     let other = ZooKeeperStore::connect(&server.url()).await.unwrap();
     loop {
         let waited = restarted.elapsed();
-        if matches!(other.acquire(&lease("job")).await, Ok(Acquired::Granted { .. })) {
+        if matches!(other.acquire_one(&lease("job")).await, Ok(Acquired::Granted { .. })) {
             break;
         }
         // The session outlasts a whole lease, so this is before the server would remove the marker.
@@ -182,16 +188,16 @@ async fn a_record_whose_marker_was_restored_as_persistent_expires() {
 #[tokio::test]
 async fn a_holder_whose_marker_is_removed_loses_the_key() {
     let (store, held) = (store_at("marks").await, lease("a/b"));
-    store.acquire(&held).await.unwrap();
+    store.acquire_one(&held).await.unwrap();
     let client = Client::connect(shared_url().trim_start_matches("zookeeper://")).await.unwrap();
     client.delete("/marks/mark/a%2Fb", None).await.unwrap();
     assert_eq!(store.inspect("a/b").await.unwrap().unwrap().state, RecordState::Free);
     assert_eq!(store.renew(&held).await.unwrap(), Renewed::Lost);
     // A release leaves only the record.
     let next = lease("a/b");
-    assert!(matches!(store.acquire(&next).await.unwrap(), Acquired::Granted { .. }));
+    assert!(matches!(store.acquire_one(&next).await.unwrap(), Acquired::Granted { .. }));
     assert_eq!(client.list_children("/marks/mark").await.unwrap(), ["a%2Fb"]);
-    assert_eq!(store.release(&next, None).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&next, None).await.unwrap(), Released::Released);
     assert!(client.list_children("/marks/mark").await.unwrap().is_empty());
 }
 
@@ -242,8 +248,8 @@ async fn connecting_does_not_disturb_a_key_named_check() {
     let (first, held) = (store_at("opened").await, Lease::new("check", Owner::random(), common::TTL));
     common::must_acquire(&first, &held).await;
     let second = store_at("opened").await;
-    assert!(matches!(second.acquire(&lease("check")).await.unwrap(), Acquired::Taken { .. }));
-    assert_eq!(first.release(&held, None).await.unwrap(), Released::Released);
+    assert!(matches!(second.acquire_one(&lease("check")).await.unwrap(), Acquired::Taken { .. }));
+    assert_eq!(first.release_one(&held, None).await.unwrap(), Released::Released);
 }
 
 /// The recreated record reaches the same version number as the removed one.
@@ -251,20 +257,20 @@ async fn connecting_does_not_disturb_a_key_named_check() {
 async fn a_recreated_record_is_not_mistaken_for_the_removed_one() {
     let (one, other) = (store_at("again").await, store_at("again").await);
     let first = lease("job");
-    one.acquire(&first).await.unwrap();
-    one.release(&first, None).await.unwrap();
+    one.acquire_one(&first).await.unwrap();
+    one.release_one(&first, None).await.unwrap();
     let started = Instant::now();
     while other.collect(Duration::ZERO, 10).await.unwrap() == 0 {
         assert!(started.elapsed() < STEP_TIMEOUT, "it is not removed");
     }
     // After as many writes as before, the key is held.
     let (second, third) = (lease("job"), lease("job"));
-    other.acquire(&second).await.unwrap();
-    assert!(matches!(one.acquire(&third).await.unwrap(), Acquired::Taken { .. }));
-    other.release(&second, None).await.unwrap();
+    other.acquire_one(&second).await.unwrap();
+    assert!(matches!(one.acquire_one(&third).await.unwrap(), Acquired::Taken { .. }));
+    other.release_one(&second, None).await.unwrap();
     let fourth = lease("job");
-    other.acquire(&fourth).await.unwrap();
-    assert!(matches!(one.acquire(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
+    other.acquire_one(&fourth).await.unwrap();
+    assert!(matches!(one.acquire_one(&lease("job")).await.unwrap(), Acquired::Taken { .. }));
     assert!(matches!(other.renew(&fourth).await.unwrap(), Renewed::Renewed { .. }));
 }
 
@@ -285,16 +291,16 @@ async fn a_long_minimum_hold_outlives_its_process_and_ends() {
         let store = store(&server.url()).await;
         assert!(keep > store.info().ttl_range.max);
         for lease in [&held, &left, &dead] {
-            assert!(matches!(store.acquire(lease).await.unwrap(), Acquired::Granted { .. }));
+            assert!(matches!(store.acquire_one(lease).await.unwrap(), Acquired::Granted { .. }));
         }
         for lease in [&held, &left] {
-            assert_eq!(store.release(lease, Some(keep)).await.unwrap(), Released::Released);
+            assert_eq!(store.release_one(lease, Some(keep)).await.unwrap(), Released::Released);
         }
     }
 
     for key in ["job", "shared"] {
         while !matches!(
-            store(&server.url()).await.acquire(&lease(key)).await.unwrap(),
+            store(&server.url()).await.acquire_one(&lease(key)).await.unwrap(),
             Acquired::Granted { .. }
         ) {
             assert!(started.elapsed() < STEP_TIMEOUT, "{key}: it does not end");

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::log::Log;
 use super::*;
-use crate::store::{Fault, FaultStore, Verb};
+use crate::store::{AcquireRequest, Fault, FaultStore, StoreExt as _, Verb};
 use crate::{LockBuilder, OnCancel, Schedule, ScheduledRun};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -197,11 +197,11 @@ impl crate::store::Store for Denying {
         feature != Feature::FinishCancelled && self.inner.supports(feature)
     }
 
-    async fn acquire(&self, lease: &Lease) -> Result<Acquired, StoreError> {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
         #[allow(deprecated, reason = "its successor, `try_update`, needs Rust 1.95")]
         match self.denials.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
             Ok(_) => Err(StoreError::refused("permission denied").lasting()),
-            Err(_) => self.inner.acquire(lease).await,
+            Err(_) => self.inner.acquire(request).await,
         }
     }
 }

@@ -26,6 +26,7 @@ fn params(wait: u32) -> WaitParams {
         is_campaign: false,
         has_schedule: false,
         min_hold: None,
+        queue_timeout: MS,
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::error::StoreError;
-use crate::rt::abandoned::{cancelled_error, is_straggler, run_until_abandoned};
+use crate::rt::caller::{Caller, cancelled_error, run_until_abandoned};
 
 tokio::task_local! {
     static WRITES: Arc<AcquisitionWrites>;
@@ -31,7 +31,7 @@ pub(super) async fn drop_if_abandoned<T>(
     if let Some(response) = run_until_abandoned(&mut acquisition).await {
         return response;
     }
-    if is_straggler() {
+    if Caller::current().is_straggler {
         return acquisition.await;
     }
     Err(if writes.unresolved.load(Ordering::Relaxed) > 0 {

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::error::StoreError;
+use crate::rt::caller::Caller;
 use crate::rt::env::Env;
 use crate::rt::future::wait_for_either;
-use crate::rt::queue_timeout;
 use crate::rt::sync::Mutex;
 use crate::store::dispatch::overloaded_error;
 use crate::time::Moment;
@@ -120,7 +120,8 @@ impl RequestQueue {
     }
 
     async fn wait_for_slot(&self, budget: LatencyBudget) -> Result<Slot<'_>, StoreError> {
-        let deadline = queue_timeout::current()
+        let deadline = Caller::current()
+            .queue_timeout
             .map_or(Moment::NEVER, |timeout| self.env.now() + (self.queue_time)(timeout));
         let notify = Arc::new(Notify::new());
         let slot = Slot { queue: self, id: self.state.lock().enqueue(deadline, &notify), unfinished: None };

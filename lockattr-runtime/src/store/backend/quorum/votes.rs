@@ -45,7 +45,7 @@ pub(crate) fn tally_acquire(responses: &NodeResponses<Acquired>) -> AcquireVerdi
     let (mut granted, mut taken, mut spent) = (Vec::new(), Vec::new(), 0);
     for response in responses.iter().flatten() {
         match response {
-            Acquired::Granted { token, remaining } => granted.push((*token, *remaining)),
+            Acquired::Granted { token, remaining, .. } => granted.push((*token, *remaining)),
             Acquired::Taken { remaining, holder, .. } => taken.push((*remaining, holder.clone())),
             Acquired::OtherMode { holder, .. } => taken.push((Duration::ZERO, holder.clone())),
             Acquired::Spent => spent += 1,
@@ -157,16 +157,17 @@ pub(crate) fn node_may_hold_lease(response: &Result<Acquired, StoreError>) -> bo
 #[allow(clippy::unnecessary_wraps, reason = "answers of nodes are results")]
 mod tests {
     use super::*;
+    use crate::lease::TakenReason;
 
     const SECOND: Duration = Duration::from_secs(1);
 
     fn granted(token: u64) -> Result<Acquired, StoreError> {
-        Ok(Acquired::Granted { token: FencingToken::new(token), remaining: SECOND })
+        Ok(Acquired::granted(FencingToken::new(token), SECOND))
     }
 
     fn held(seconds: u32, label: &str) -> Result<Acquired, StoreError> {
         let holder = Some(Arc::new(Holder::new("host", 1, label)));
-        Ok(Acquired::Taken { remaining: SECOND * seconds, holder, queued: false })
+        Ok(Acquired::taken(SECOND * seconds, holder, TakenReason::Busy))
     }
 
     fn spent() -> Result<Acquired, StoreError> {

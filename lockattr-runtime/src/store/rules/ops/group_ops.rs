@@ -37,18 +37,24 @@ pub(super) fn join(
     if lease.once_per.is_some() {
         return Err(StoreError::refused("`once_per` requires an exclusive lock").not_retryable());
     }
+    let other_permits = group.as_ref().and_then(|group| group.other_permits(lease, at.now));
+    let hint = |response: Acquired| match other_permits {
+        Some(_) => response.with_hint(|hints| hints.other_permits = other_permits),
+        None => response,
+    };
     let response = match group {
-        Some(group) => group.rejection_or_existing_grant(lease, at.now).inspect(|response| {
-            if matches!(response, Acquired::Taken { holder: None, .. })
-                && are_all_permits_in_min_hold(record, lease, at)
+        Some(group) => group.rejection_or_existing_grant(lease, at.now).map(|response| match response {
+            Acquired::Taken { remaining, holder: None, .. }
+                if are_all_permits_in_min_hold(record, lease, at) =>
             {
-                super::remark_on_rejection(record, lease, at);
+                super::rejection_without_holder(record, lease, at, remaining)
             }
+            response => response,
         }),
         None => super::rejection_or_existing_grant(record, lease, at),
     };
     if let Some(response) = response {
-        return Ok((response, false));
+        return Ok((hint(response), false));
     }
 
     let (first, last) = super::next_token_block(record, lease, at)?;
@@ -56,7 +62,7 @@ pub(super) fn join(
     record.token = last;
     record.granted = at.now;
     record.granted_wall = at.wall;
-    Ok((Acquired::Granted { token: FencingToken::new(first), remaining: lease.ttl }, true))
+    Ok((hint(Acquired::granted(FencingToken::new(first), lease.ttl)), true))
 }
 
 fn are_all_permits_in_min_hold(record: &RecordData, lease: &Lease, at: ClockReading) -> bool {

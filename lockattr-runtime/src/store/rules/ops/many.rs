@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Acquire, Release, WatchEvent, step};
 use crate::error::StoreError;
-use crate::lease::{Acquired, AcquiredMany, Lease, Mode, Released};
+use crate::lease::{Acquired, Lease, Mode, Released};
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::group;
 use crate::store::rules::record_data::RecordData;
@@ -14,7 +14,7 @@ pub(crate) fn acquire_many(
     records: &mut [RecordData],
     leases: &[Lease],
     at: ClockReading,
-) -> Result<(AcquiredMany, Vec<WatchEvent>), StoreError> {
+) -> Result<(Acquired, Vec<WatchEvent>), StoreError> {
     // If the clock went back, store the clamped expiry even when the key is held. Otherwise every attempt would restart
     // the TTL.
     for record in &mut *records {
@@ -22,37 +22,28 @@ pub(crate) fn acquire_many(
     }
 
     let mut trial = records.to_vec();
-    let mut tokens = Vec::with_capacity(leases.len());
-    let mut shortest = Duration::MAX;
-    for (index, (lease, record)) in leases.iter().zip(&mut trial).enumerate() {
-        let rejection = match step(record, Acquire(lease), at)?.0 {
-            Acquired::Granted { token, remaining } => {
-                tokens.push(token);
-                shortest = shortest.min(remaining);
-                continue;
-            }
-            Acquired::Taken { remaining, holder, .. } => AcquiredMany::Taken { index, remaining, holder },
-            Acquired::OtherMode { mode, holder } => AcquiredMany::OtherMode { index, mode, holder },
-            Acquired::Spent => AcquiredMany::Spent { index },
-        };
-
-        // One key was rejected, so the grants in `trial` are discarded. Release any keys that an earlier attempt by the
-        // same owner still holds.
-        let mut events = Vec::new();
-        for (lease, record) in leases.iter().zip(&mut *records) {
-            if lease.mode != Mode::Exclusive || record.owner == Some(lease.owner) {
-                events.extend(step(record, Release(lease, None), at)?.1);
-            }
-        }
-
-        if let AcquiredMany::Taken { .. } = rejection {
-            group::bar_joins_for_writer(records, leases, index, at);
-        }
-        return Ok((rejection, events));
+    let responses = leases.iter().zip(&mut trial).map(|(lease, record)| step(record, Acquire(lease), at));
+    let responses: Vec<_> = responses.collect::<Result<_, _>>()?;
+    let response = responses.into_iter().map(|(response, _)| response).reduce(Acquired::and);
+    let response = response.ok_or_else(|| StoreError::refused("the request has no keys").not_retryable())?;
+    if matches!(response, Acquired::Granted { .. }) {
+        records.clone_from_slice(&trial);
+        return Ok((response, Vec::new()));
     }
 
-    records.clone_from_slice(&trial);
-    Ok((AcquiredMany::Granted { tokens, remaining: shortest }, Vec::new()))
+    // One key was rejected, so the grants in `trial` are discarded. Release any keys that an earlier attempt by the
+    // same owner still holds.
+    let mut events = Vec::new();
+    for (lease, record) in leases.iter().zip(&mut *records) {
+        if lease.mode != Mode::Exclusive || record.owner == Some(lease.owner) {
+            events.extend(step(record, Release(lease, None), at)?.1);
+        }
+    }
+
+    if let Acquired::Taken { index, .. } = response {
+        group::bar_joins_for_writer(records, leases, index, at);
+    }
+    Ok((response, events))
 }
 
 /// Releases all keys. `records[i]` is the record of `leases[i]`.
@@ -61,13 +52,13 @@ pub(crate) fn release_many(
     leases: &[Lease],
     keep: Option<Duration>,
     at: ClockReading,
-) -> Result<(Vec<Released>, Vec<WatchEvent>), StoreError> {
-    let mut responses = Vec::with_capacity(leases.len());
+) -> Result<(Released, Vec<WatchEvent>), StoreError> {
+    let mut worst = Released::Released;
     let mut events = Vec::new();
     for (lease, record) in leases.iter().zip(records) {
         let (response, event) = step(record, Release(lease, keep), at)?;
-        responses.push(response);
+        worst = worst.max(response);
         events.extend(event);
     }
-    Ok((responses, events))
+    Ok((worst, events))
 }

@@ -89,8 +89,6 @@ pub(crate) fn apply_member_steps<'a>(
 
     let apply = |MemberRule(step, lease): MemberRule<'a>| match step {
         MemberStep::Join => {
-            // Discard the remark of an earlier try.
-            let _ = lease.take_remark();
             let (response, is_new) = group_ops::join(record, &mut group, lease, at)?;
             Ok((MemberResponse::Join(response), is_new))
         }

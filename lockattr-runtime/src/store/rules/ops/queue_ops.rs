@@ -22,14 +22,9 @@ impl Rule for AcquireOrEnqueue<'_> {
     ) -> Result<(Acquired, Option<WatchEvent>), StoreError> {
         let Self(lease, waiting) = self;
         let (response, _) = Acquire(lease).apply(record, at)?;
-        let Acquired::Taken { remaining, holder, .. } = response else {
+        if !matches!(response, Acquired::Taken { .. }) || waiting.stays.is_zero() {
             record.queue.leave(lease.owner);
             return Ok((response, None));
-        };
-        let held = |queued| Acquired::Taken { remaining, holder, queued };
-        if waiting.stays.is_zero() {
-            record.queue.leave(lease.owner);
-            return Ok((held(false), None));
         }
         // A queue grant needs a watch for delivery, and is always an exclusive lease without `once_per`.
         let can_be_queued = waiting.watch != 0 && lease.mode == Mode::Exclusive && lease.once_per.is_none();
@@ -40,7 +35,7 @@ impl Rule for AcquireOrEnqueue<'_> {
         // Notify the waiter's own process too if it cannot be queued: the holder may be there, and must release the
         // key.
         let except_watch = if can_be_queued { waiting.watch } else { 0 };
-        Ok((held(queued), Some(WatchEvent::Wanted(Arc::clone(&lease.key), except_watch))))
+        Ok((response.with_queued(queued), Some(WatchEvent::Wanted(Arc::clone(&lease.key), except_watch))))
     }
 }
 

@@ -11,7 +11,7 @@ use super::pool::QueryKind;
 use super::{Dialect, MarkerRequest, QueryError, SqlStore, StoreResult};
 use crate::error::StoreError;
 use crate::lease::{Lease, Owner};
-use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
+use crate::rt::caller::{cancelled_error, run_until_abandoned};
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
 use crate::rt::sync::Mutex;

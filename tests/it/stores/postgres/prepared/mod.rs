@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use lockattr::Locker;
 use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::store::{PostgresOptions, PostgresStore, Store as _, StoreError};
+use lockattr_runtime::store::StoreExt as _;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection, Row as _};
 
@@ -28,9 +29,9 @@ fn count(queries: &[String], words: &str) -> usize {
 pub(super) async fn write(store: &PostgresStore, leases: u32) -> Result<(), StoreError> {
     for _ in 0..leases {
         let job = lease(&uuid::Uuid::new_v4().to_string());
-        assert!(matches!(store.acquire(&job).await?, Acquired::Granted { .. }));
+        assert!(matches!(store.acquire_one(&job).await?, Acquired::Granted { .. }));
         assert!(matches!(store.renew(&job).await?, Renewed::Renewed { .. }));
-        assert_eq!(store.release(&job, None).await?, Released::Released);
+        assert_eq!(store.release_one(&job, None).await?, Released::Released);
     }
     Ok(())
 }
@@ -94,7 +95,7 @@ async fn has_two_holders_after_shadowing(rewrite: fn(&str) -> String) -> bool {
     server.execute(SHADOW_TABLE).await;
 
     must_acquire(&server.store().await, &lease("job")).await;
-    matches!(running.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. })
+    matches!(running.acquire_one(&lease("job")).await.unwrap(), Acquired::Granted { .. })
 }
 
 #[tokio::test]
@@ -121,11 +122,11 @@ async fn has_two_holders_after_renaming(rewrite: fn(&str) -> String) -> bool {
     let mut blocker = PgConnection::connect(&server.url()).await.unwrap();
     blocker.execute("begin; select from public.lockattr_lock for update").await.unwrap();
     server.execute("alter table app.lockattr_lock rename to away").await;
-    assert!(!matches!(running.acquire(&lease("locked")).await, Ok(Acquired::Granted { .. })));
+    assert!(!matches!(running.acquire_one(&lease("locked")).await, Ok(Acquired::Granted { .. })));
     server.execute("alter table app.away rename to lockattr_lock").await;
 
     must_acquire(&server.store().await, &lease("job")).await;
-    matches!(running.acquire(&lease("job")).await.unwrap(), Acquired::Granted { .. })
+    matches!(running.acquire_one(&lease("job")).await.unwrap(), Acquired::Granted { .. })
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod rig;
 
 use lockattr::lease::{Acquired, Mode, Released, Renewed};
 use lockattr::store::Store;
+use lockattr_runtime::store::StoreExt as _;
 
 use self::cases::{Case, HOUR};
 use self::rig::{Fault, KEYS, Rig, remaining};
@@ -88,7 +89,7 @@ async fn a_server_without_pexpire_works_and_warns_once() {
             job.mode = mode;
             must_acquire(&store, &job).await;
             assert!(matches!(store.renew(&job).await, Ok(Renewed::Renewed { .. })));
-            assert_eq!(store.release(&job, None).await.unwrap(), Released::Released);
+            assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
         }
         assert_eq!(warnings.count(), 1, "its records stay forever");
     }
@@ -97,7 +98,7 @@ async fn a_server_without_pexpire_works_and_warns_once() {
 #[tokio::test]
 async fn a_disabled_command_is_named() {
     let server = start_without("PERSIST", "volatile-lru");
-    let error = server.store().await.acquire(&lease("job")).await.unwrap_err();
+    let error = server.store().await.acquire_one(&lease("job")).await.unwrap_err();
     assert!(error_cause(&error).contains("lacks the command `PERSIST`"), "{error:?}");
 }
 
@@ -117,6 +118,6 @@ async fn the_documented_repair_frees_only_a_broken_key() {
     let repaired = KEYS.map(|key| server.query::<u8>(&["EVAL", script, "1", key]));
     assert_eq!(repaired, [1, 0, 0, 0]);
     must_acquire(&store, &lease("a")).await;
-    assert!(matches!(store.acquire(&lease("b")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(store.acquire_one(&lease("b")).await, Ok(Acquired::Taken { .. })));
     assert_eq!(store.inspect(KEYS[2]).await.unwrap(), None);
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockattr::Moment;
-use lockattr::lease::{Acquired, AcquiredMany, Record, RecordState, Released, Renewed, Waiting};
+use lockattr::lease::{Acquired, Record, RecordState, Released, Renewed, Waiting};
 use lockattr::store::{RedisStore, Store, StoreError, Wake, Watch};
 use lockattr_runtime::store::StoreExt as _;
 
@@ -55,13 +55,13 @@ impl Rig {
         let token = async || self.admin.inspect(KEYS[0]).await.unwrap().unwrap().token;
         Ok(match request {
             Request::Acquire(leases) => {
-                matches!(store.acquire_many(leases).await?, AcquiredMany::Granted { .. })
+                matches!(store.acquire_many(leases).await?, Acquired::Granted { .. })
             }
             Request::Rejected(leases) => {
-                !matches!(store.acquire_many(leases).await?, AcquiredMany::Granted { .. })
+                !matches!(store.acquire_many(leases).await?, Acquired::Granted { .. })
             }
             Request::AcquireEach(leases) => {
-                let responses = join_all(leases.iter().map(|lease| store.acquire(lease))).await;
+                let responses = join_all(leases.iter().map(|lease| store.acquire_one(lease))).await;
                 let responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
                 responses.iter().all(|response| matches!(response, Acquired::Granted { .. }))
             }
@@ -80,10 +80,11 @@ impl Rig {
             }
             Request::Renew(lease) => store.renew(lease).await? != Renewed::Lost,
             Request::Release(leases, min_hold) => {
-                store.release_many(leases, *min_hold).await?.iter().all(|it| *it == Released::Released)
+                store.release_many(leases, *min_hold).await? == Released::Released
             }
             Request::ReleaseEach(leases, min_hold) => {
-                let responses = join_all(leases.iter().map(|lease| store.release(lease, *min_hold))).await;
+                let responses =
+                    join_all(leases.iter().map(|lease| store.release_one(lease, *min_hold))).await;
                 let responses = responses.into_iter().collect::<Result<Vec<_>, _>>()?;
                 responses.iter().all(|response| *response == Released::Released)
             }

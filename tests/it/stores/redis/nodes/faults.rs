@@ -85,9 +85,9 @@ async fn locks_work_while_no_seed_node_responds() {
     tokio::time::sleep(Duration::from_millis(200)).await;
     let leases = [1, 2].map(|number| lease(&format!("{}:of two, {number}", HASH_TAGS[1])));
     let used = async {
-        assert!(matches!(store.acquire_many(&leases).await, Ok(AcquiredMany::Granted { .. })));
+        assert!(matches!(store.acquire_many(&leases).await, Ok(Acquired::Granted { .. })));
         assert!(store.inspect(&leases[0].key).await.unwrap().is_some());
-        assert_eq!(store.release_many(&leases, None).await.unwrap(), [Released::Released; 2]);
+        assert_eq!(store.release_many(&leases, None).await.unwrap(), Released::Released);
     };
     tokio::time::timeout(Duration::from_secs(2), used).await.expect("it waits for the dead node");
 }

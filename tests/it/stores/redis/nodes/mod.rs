@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, AcquiredMany, Released, Renewed};
+use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::redis::Client;
 use lockattr::store::custom::ListRequest;
 use lockattr::store::{Feature, Level, RedisOptions, RedisStore, Store, Wake};
+use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 
 use super::access::MIN_PERMISSIONS;
@@ -79,13 +80,13 @@ async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let node = Client::open(format!("redis://{}", cluster.nodes[2].endpoint.address())).unwrap();
     let other = RedisOptions::new().open_cluster(&node, &[]);
     let leases: Vec<_> = (0..30).map(|n| lease(&format!("job:{n:02}"))).collect();
-    assert!(matches!(store.acquire_many(&leases).await, Ok(AcquiredMany::Granted { .. })));
-    assert!(matches!(other.acquire(&lease("job:07")).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(store.acquire_many(&leases).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(other.acquire_one(&lease("job:07")).await, Ok(Acquired::Taken { .. })));
     let listed = other.list(ListRequest::new("lockattr:job:", None, 100)).await.unwrap();
     assert!(listed.iter().map(|record| &record.key).eq(leases.iter().map(|lease| &lease.key)), "{listed:?}");
     let mut watch = other.watch().unwrap();
     wait_for_wake(&mut watch, &Wake::Missed).await;
-    assert!(store.release_many(&leases, None).await.unwrap().iter().all(|one| *one == Released::Released));
+    assert_eq!(store.release_many(&leases, None).await.unwrap(), Released::Released);
     // The notifications of different nodes arrive in any order.
     let mut pending: BTreeSet<_> = leases.iter().map(|lease| Arc::clone(&lease.key)).collect();
     while !pending.is_empty() {
@@ -136,7 +137,7 @@ async fn locks_survive_a_slot_migration() {
         response.lines().nth(1).unwrap_or(&response).to_owned()
     };
     let (old, new) = (lease("{a}:old"), lease("{a}:new"));
-    assert!(matches!(store.acquire(&old).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&old).await, Ok(Acquired::Granted { .. })));
     let slot = send(0, "CLUSTER KEYSLOT a").trim_start_matches(':').to_owned();
     let from = usize::from(slot.trim().parse::<u16>().unwrap() >= 8192);
     let ids = [0, 1].map(|node| send(node, "CLUSTER MYID"));
@@ -145,9 +146,9 @@ async fn locks_survive_a_slot_migration() {
     send(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", ids[1 - from]));
 
     // One is still on the old node, and the other has never been there.
-    assert!(matches!(store.acquire(&new).await, Ok(Acquired::Granted { .. })));
+    assert!(matches!(store.acquire_one(&new).await, Ok(Acquired::Granted { .. })));
     for key in ["{a}:old", "{a}:new"] {
-        assert!(matches!(mover.acquire(&lease(key)).await, Ok(Acquired::Taken { .. })), "{key}");
+        assert!(matches!(mover.acquire_one(&lease(key)).await, Ok(Acquired::Taken { .. })), "{key}");
     }
     send(from, &format!("MIGRATE 127.0.0.1 {} {} 0 5000", nodes[1 - from].port(), old.key));
     assert!(matches!(store.renew(&old).await, Ok(Renewed::Renewed { .. })));
@@ -156,10 +157,10 @@ async fn locks_survive_a_slot_migration() {
     }
     for held in [&old, &new] {
         assert!(matches!(
-            mover.acquire(&lease(&held.key["lockattr:".len()..])).await,
+            mover.acquire_one(&lease(&held.key["lockattr:".len()..])).await,
             Ok(Acquired::Taken { .. })
         ));
-        assert_eq!(store.release(held, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(held, None).await.unwrap(), Released::Released);
     }
 }
 
@@ -191,7 +192,7 @@ const HASH_TAGS: [&str; 2] = ["{b}", "{a}"];
 async fn acquire_new_key(store: &RedisStore, tag: &str) {
     static NEXT_KEY: AtomicUsize = AtomicUsize::new(0);
     let lease = lease(&format!("{tag}:{}", NEXT_KEY.fetch_add(1, Ordering::Relaxed)));
-    let response = eventually(async || store.acquire(&lease).await).await;
+    let response = eventually(async || store.acquire_one(&lease).await).await;
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
@@ -284,7 +285,7 @@ async fn a_fail_over_under_load_admits_no_second_holder() {
     }
     let store = RedisStore::connect(&url).await.unwrap();
     for key in keys {
-        let response = store.acquire(&lease(key)).await;
+        let response = store.acquire_one(&lease(key)).await;
         assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
     }
 }

@@ -5,14 +5,14 @@ use std::task::{Context, Waker};
 
 use super::*;
 use crate::error::StoreError;
-use crate::rt::abandoned;
+use crate::store::{AcquireRequest, StoreExt as _};
 
-async fn start_and_abandon<T: std::fmt::Debug>(
-    acquisition: impl Future<Output = Result<T, StoreError>>,
-) -> StoreError {
-    let mut acquisition = pin!(acquisition);
+async fn start_and_abandon(store: &impl Store, leases: &[Lease]) -> StoreError {
+    let request = AcquireRequest::new(leases);
+    let mut acquisition = pin!(store.acquire(&request));
     assert!(acquisition.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-    abandoned::scope(acquisition).await.expect_err("the acquisition is abandoned")
+    request.abandonment.abandon(false);
+    acquisition.await.expect_err("the acquisition is abandoned")
 }
 
 fn store_stalling_after(requests: usize) -> CellStore<MockCells> {
@@ -24,7 +24,7 @@ fn store_stalling_after(requests: usize) -> CellStore<MockCells> {
 #[tokio::test]
 async fn only_a_write_in_flight_has_an_unknown_outcome() {
     for (answered, is_unknown) in [(0, false), (1, true)] {
-        let error = start_and_abandon(store_stalling_after(answered).acquire(&lease())).await;
+        let error = start_and_abandon(&store_stalling_after(answered), &[lease()]).await;
         assert_eq!(error.is_unknown(), is_unknown, "after {answered} responses");
     }
 }
@@ -37,7 +37,7 @@ async fn several_keys_need_a_release_once_a_write_has_started() {
     for (answered, expected) in
         [(false, true), (true, false), (false, false), (true, false)].iter().enumerate()
     {
-        let error = start_and_abandon(store_stalling_after(answered).acquire_many(&leases)).await;
+        let error = start_and_abandon(&store_stalling_after(answered), &leases).await;
         assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");
     }
 }
@@ -47,9 +47,19 @@ async fn a_write_that_hit_a_conflict_needs_no_release() {
     let cells = MockCells::default();
     let (store, rival, first) = (CellStore::new(cells.clone()), CellStore::new(cells.clone()), lease());
     expect_grant(&store, &first).await;
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     expect_grant(&rival, &lease()).await;
     // The store writes from its stale cache, and then stalls in the read.
     cells.stall_after(cells.requests() + 1);
-    assert!(start_and_abandon(store.acquire(&lease())).await.granted_no_key());
+    assert!(start_and_abandon(&store, &[lease()]).await.granted_no_key());
+}
+
+#[tokio::test]
+async fn an_acquisition_on_another_task_is_woken_when_it_is_abandoned() {
+    let (store, request) = (store_stalling_after(0), AcquireRequest::new([lease()]));
+    let abandonment = request.abandonment.clone();
+    let task = tokio::spawn(async move { store.acquire(&request).await });
+    tokio::task::yield_now().await;
+    abandonment.abandon(false);
+    assert!(task.await.unwrap().unwrap_err().granted_no_key());
 }

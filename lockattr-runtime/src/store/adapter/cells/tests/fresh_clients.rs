@@ -4,7 +4,7 @@ use super::mock_cells::Timing;
 use super::*;
 use crate::lease::random_uuid;
 use crate::store::adapter::cells::format;
-use crate::store::{Cells as _, Change, ListRequest};
+use crate::store::{Cells as _, Change, ListRequest, StoreExt as _};
 
 const DAY: u64 = 24 * 60 * 60;
 
@@ -20,7 +20,7 @@ fn permit(permits: u32) -> Lease {
 }
 
 async fn is_granted(store: &CellStore<MockCells>, lease: &Lease) -> bool {
-    matches!(store.acquire(lease).await.expect("the store answers"), Acquired::Granted { .. })
+    matches!(store.acquire_one(lease).await.expect("the store answers"), Acquired::Granted { .. })
 }
 
 #[tokio::test]
@@ -41,7 +41,7 @@ async fn a_late_success_is_kept_until_its_time_after_the_grant() {
         let (holder, success) = (time.process(&cells, 5, 0), Lease { is_success: true, ..lease() });
         expect_grant(&holder, &success).await;
         time.advance(30);
-        assert_eq!(holder.release(&success, Some(SECOND * 60)).await.unwrap(), Released::Released);
+        assert_eq!(holder.release_one(&success, Some(SECOND * 60)).await.unwrap(), Released::Released);
         time.advance(29);
         expect_held(&time.process(&cells, 5, 0), &lease()).await;
         time.advance(3);
@@ -96,7 +96,7 @@ async fn a_rate_limit_admits_exactly_the_calls_below_it() {
                 let (store, call) = (time.process(&cells, 5, 0), permit(3));
                 if is_granted(&store, &call).await {
                     admitted += 1;
-                    store.release(&call, Some(SECOND * 5)).await.unwrap();
+                    store.release_one(&call, Some(SECOND * 5)).await.unwrap();
                 }
                 time.advance(interval);
             }
@@ -147,7 +147,7 @@ async fn valid_leases_never_outnumber_permits() {
                 }
                 match random(8) {
                     0 => {
-                        store.release(lease, Some(Duration::from_secs(random(9)))).await.unwrap();
+                        store.release_one(lease, Some(Duration::from_secs(random(9)))).await.unwrap();
                         *until = now;
                     }
                     1..=4 => match store.renew(lease).await.unwrap() {
@@ -155,7 +155,7 @@ async fn valid_leases_never_outnumber_permits() {
                         Renewed::Lost => assert!(*until <= now, "seed {seed}: a live lease is lost"),
                     },
                     _ => {
-                        if let Acquired::Granted { remaining, .. } = store.acquire(lease).await.unwrap() {
+                        if let Acquired::Granted { remaining, .. } = store.acquire_one(lease).await.unwrap() {
                             *until = now + remaining * 99 / 100;
                         }
                     }

@@ -17,7 +17,7 @@ use self::mock_cells::MockCells;
 use super::CellStore;
 use crate::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renewed};
 use crate::store::rules::clock::Clock;
-use crate::store::{ListRequest, Store};
+use crate::store::{ListRequest, Store, StoreExt as _};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -56,14 +56,14 @@ fn lease() -> Lease {
 }
 
 async fn expect_grant(store: &CellStore<MockCells>, lease: &Lease) -> u64 {
-    match store.acquire(lease).await.expect("the store answers") {
+    match store.acquire_one(lease).await.expect("the store answers") {
         Acquired::Granted { token, .. } => token.get(),
         other => panic!("{other:?}"),
     }
 }
 
 async fn expect_held(store: &CellStore<MockCells>, lease: &Lease) -> Duration {
-    match store.acquire(lease).await.expect("the store answers") {
+    match store.acquire_one(lease).await.expect("the store answers") {
         Acquired::Taken { remaining, .. } => remaining,
         other => panic!("{other:?}"),
     }
@@ -76,7 +76,7 @@ async fn a_cached_record_saves_the_read() {
     let cycle = async |store: &CellStore<MockCells>| {
         let (lease, before) = (lease(), cells.requests());
         expect_grant(store, &lease).await;
-        assert_eq!(store.release(&lease, None).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(&lease, None).await.unwrap(), Released::Released);
         cells.requests() - before
     };
     // The first cycle reads the record. After that each operation takes one request, unless another process intervenes.
@@ -133,7 +133,7 @@ async fn an_owners_remaining_time_never_exceeds_what_waiters_see() {
     time.advance(8);
     // A handle that has not seen the grant cannot know how old it is.
     let again = time.process(&cells, 100, 0);
-    let Acquired::Granted { remaining: reported, .. } = again.acquire(&held).await.unwrap() else {
+    let Acquired::Granted { remaining: reported, .. } = again.acquire_one(&held).await.unwrap() else {
         panic!("it is held")
     };
     assert!(expect_held(&waiter, &lease()).await >= reported, "{reported:?}");
@@ -151,7 +151,7 @@ async fn an_underestimated_age_does_not_overstate_the_owners_remaining_time() {
     time.advance(8);
     cells.set_age(SECOND * 7);
     let again = time.process(&cells, 100, 0);
-    let Acquired::Granted { remaining: reported, .. } = again.acquire(&held).await.unwrap() else {
+    let Acquired::Granted { remaining: reported, .. } = again.acquire_one(&held).await.unwrap() else {
         panic!("it is held")
     };
     cells.set_age(Duration::ZERO);
@@ -164,20 +164,20 @@ async fn a_delayed_acquire_has_no_effect_after_the_release() {
     for was_used in [false, true] {
         let (store, late) = (time.process(&cells, 5, 0), lease());
         cells.delay_next();
-        assert!(store.acquire(&late).await.is_err_and(|error| error.is_unknown()), "{was_used}");
-        assert_eq!(store.release(&late, None).await.unwrap(), Released::NotHeld);
+        assert!(store.acquire_one(&late).await.is_err_and(|error| error.is_unknown()), "{was_used}");
+        assert_eq!(store.release_one(&late, None).await.unwrap(), Released::NotHeld);
         assert!(!cells.deliver(), "the late request has taken the key");
         let next = lease();
         expect_grant(&store, &next).await;
-        store.release(&next, None).await.unwrap();
+        store.release_one(&next, None).await.unwrap();
     }
     // A retry finds a grant whose response was lost, and times it from the original request.
     let (store, lost) = (time.process(&cells, 5, 0), lease());
     cells.delay_next();
-    store.acquire(&lost).await.unwrap_err();
+    store.acquire_one(&lost).await.unwrap_err();
     assert!(cells.deliver());
     time.advance(4);
-    let again = store.acquire(&lost).await.unwrap();
+    let again = store.acquire_one(&lost).await.unwrap();
     assert!(matches!(again, Acquired::Granted { remaining, .. } if remaining == SECOND * 6), "{again:?}");
 }
 
@@ -214,7 +214,7 @@ async fn a_release_with_a_minimum_hold_takes_one_request() {
     let (store, held) = (time.process(&cells, 5, 0), lease());
     expect_grant(&store, &held).await;
     let before = cells.requests();
-    assert_eq!(store.release(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
     assert_eq!(cells.requests() - before, 1);
     assert_eq!(expect_held(&store, &lease()).await, SECOND * 60);
 }
@@ -227,7 +227,7 @@ async fn a_minimum_hold_ends_by_the_wall_clock_for_new_processes() {
         let (time, cells) = (SimulatedTime::default(), MockCells::default());
         let (store, held) = (time.process(&cells, 100, 0), Lease { mode, ..lease() });
         expect_grant(&store, &held).await;
-        assert_eq!(store.release(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
+        assert_eq!(store.release_one(&held, Some(SECOND * 60)).await.unwrap(), Released::Released);
         time.advance(59);
         expect_held(&time.process(&cells, 5, 0), &lease()).await;
         time.advance(1);
@@ -240,7 +240,7 @@ async fn a_minimum_hold_ends_by_the_wall_clock_for_new_processes() {
     let (left, held) = (permit(), permit());
     expect_grant(&store, &left).await;
     expect_grant(&store, &held).await;
-    assert_eq!(store.release(&left, Some(SECOND * 60)).await.unwrap(), Released::Released);
+    assert_eq!(store.release_one(&left, Some(SECOND * 60)).await.unwrap(), Released::Released);
     // This machine's wall clock is 100 seconds ahead.
     let is_whole_ttl = |left: Duration| left.abs_diff(TTL) < Duration::from_micros(1);
     assert!(is_whole_ttl(expect_held(&time.process(&cells, 5, 100), &lease()).await));
@@ -264,7 +264,7 @@ async fn a_window_has_one_grant_despite_clock_skew() {
     for store in [&behind, &ahead] {
         let one = minutely();
         expect_grant(store, &one).await;
-        store.release(&one, None).await.unwrap();
+        store.release_one(&one, None).await.unwrap();
     }
     // Both the current minute and the next already had a grant.
     assert!(!expect_held(&behind, &minutely()).await.is_zero());

@@ -8,12 +8,12 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::error::StoreError;
 use crate::lease::{KeyPosition, Mode};
+use crate::rt::caller::Caller;
 use crate::rt::env::{Env, SystemEnv};
 use crate::rt::future::BoxFuture;
 use crate::rt::keeper::Keeper;
-use crate::rt::queue_timeout;
 use crate::store::adapter::cells::queues::RequestQueues;
-use crate::store::{Audit, Cell, Cells, Change};
+use crate::store::{AcquireRequest, Audit, Cell, Cells, Change};
 use crate::time::Moment;
 
 type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
@@ -66,10 +66,15 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
     let queues = queues(1);
     let hanging = hang(&queues);
     let acquire = || {
-        queue_timeout::scope(Duration::ZERO, Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) })))
+        Caller::with_queue_timeout(Some(Duration::ZERO)).scope(Box::pin(queues.acquisitions.run(
+            LONG_TTL,
+            1,
+            async { Ok(()) },
+        )))
     };
     assert!(acquire().await.unwrap_err().granted_no_key());
-    queue_timeout::scope(Duration::ZERO, Box::pin(queues.releases.run(LONG_TTL, 1, async { Ok(()) })))
+    Caller::with_queue_timeout(Some(Duration::ZERO))
+        .scope(Box::pin(queues.releases.run(LONG_TTL, 1, async { Ok(()) })))
         .await
         .unwrap();
     drop(hanging);
@@ -80,7 +85,10 @@ async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
 async fn an_operation_that_is_not_polled_loses_its_slot() {
     let queues = queues(1);
     let _hanging = hang(&queues);
-    queue_timeout::scope(TTL, Box::pin(queues.acquisitions.run(SECOND, 1, async { Ok(()) }))).await.unwrap();
+    Caller::with_queue_timeout(Some(TTL))
+        .scope(Box::pin(queues.acquisitions.run(SECOND, 1, async { Ok(()) })))
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -89,7 +97,8 @@ async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
         let queues = queues(1);
         let _hanging = hang(&queues);
         let acquisition = Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
-        let mut operations: Vec<Operation<'_>> = vec![Box::pin(queue_timeout::scope(timeout, acquisition))];
+        let mut operations: Vec<Operation<'_>> =
+            vec![Box::pin(Caller::with_queue_timeout(Some(timeout)).scope(acquisition))];
         poll_each(&mut operations);
         // The keeper's timers fire in order.
         Keeper::get_or_start().unwrap().sleep_until(Moment::now() + expected + SECOND / 10).await;
@@ -138,8 +147,8 @@ async fn a_burst_of_combined_joins_is_admitted_gradually() {
             position: KeyPosition::Only,
             ..Lease::new(n.to_string(), Owner::random(), LONG_TTL)
         };
-        let acquisition = Box::pin(async move { store.acquire(&lease).await.map(drop) });
-        Box::pin(queue_timeout::scope(Duration::ZERO, acquisition))
+        let request = AcquireRequest { queue_timeout: Some(Duration::ZERO), ..AcquireRequest::new([lease]) };
+        Box::pin(async move { store.acquire(&request).await.map(drop) })
     };
 
     // The others are rejected unsent.

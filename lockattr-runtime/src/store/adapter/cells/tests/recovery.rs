@@ -1,12 +1,10 @@
 //! Operations on custom cells survive the failure of a single request.
 
-use std::pin::pin;
-
 use super::mock_cells::Fault::{
     Delay, DeliverDelayed, FailRead, FalseConflict, LoseResponse, Refuse, Throttle,
 };
 use super::*;
-use crate::rt::queue_timeout;
+use crate::store::StoreExt as _;
 
 fn store() -> CellStore<MockCells> {
     CellStore::new(MockCells::default())
@@ -16,7 +14,7 @@ fn store() -> CellStore<MockCells> {
 async fn a_failed_read_is_repeated_once() {
     let store = store();
     store.cells().inject(&[FailRead; 3]);
-    assert!(!store.acquire(&lease()).await.unwrap_err().is_unknown());
+    assert!(!store.acquire_one(&lease()).await.unwrap_err().is_unknown());
     expect_grant(&store, &lease()).await;
 }
 
@@ -36,7 +34,11 @@ async fn a_write_is_applied_once_despite_a_fault() {
             store.cells().inject(faults);
             expect_grant(&store, &held).await;
             store.cells().inject(faults);
-            assert_eq!(store.release(&held, None).await.unwrap(), Released::Released, "{faults:?}, {mode:?}");
+            assert_eq!(
+                store.release_one(&held, None).await.unwrap(),
+                Released::Released,
+                "{faults:?}, {mode:?}"
+            );
             assert!(faults != [Delay] || !store.cells().deliver());
             expect_grant(&store, &lease()).await;
         }
@@ -50,7 +52,7 @@ async fn an_unknown_outcome_never_becomes_a_rejection() {
     for faults in cases {
         let store = store();
         store.cells().inject(faults);
-        assert!(store.acquire(&lease()).await.unwrap_err().is_unknown(), "{faults:?}");
+        assert!(store.acquire_one(&lease()).await.unwrap_err().is_unknown(), "{faults:?}");
     }
 }
 
@@ -58,7 +60,7 @@ async fn an_unknown_outcome_never_becomes_a_rejection() {
 async fn conflicts_that_never_change_the_record_are_a_permanent_error() {
     let store = CellStore::new(MockCells::with_version_per_key());
     store.cells().inject(&[FalseConflict; 100]);
-    let error = store.acquire(&lease()).await.unwrap_err();
+    let error = store.acquire_one(&lease()).await.unwrap_err();
     assert!(error.is_lasting() && !error.is_unknown(), "{error:?}");
     assert_eq!(store.cells().requests(), 26);
 }
@@ -67,7 +69,7 @@ async fn conflicts_that_never_change_the_record_are_a_permanent_error() {
 async fn conflicts_that_other_keys_may_have_caused_stay_retryable() {
     let store = store();
     store.cells().inject(&[FalseConflict; 1000]);
-    assert!(store.acquire(&lease()).await.unwrap_err().is_retryable());
+    assert!(store.acquire_one(&lease()).await.unwrap_err().is_retryable());
 }
 
 #[tokio::test]
@@ -86,9 +88,9 @@ async fn a_lock_that_is_lost_to_throttling_names_that_cause() {
 #[tokio::test]
 async fn a_lockers_renewal_outlasts_brief_throttling() {
     let (store, lease) = (store(), lease());
-    store.acquire(&lease).await.unwrap();
+    store.acquire_one(&lease).await.unwrap();
     store.cells().inject(&[Throttle; 3]);
-    let renewed = queue_timeout::scope(queue_timeout::DEFAULT, pin!(store.renew(&lease))).await;
+    let renewed = store.renew(&Lease { is_from_locker: true, ..lease.clone() }).await;
     assert!(matches!(renewed, Ok(Renewed::Renewed { .. })), "{renewed:?}");
 }
 
@@ -98,12 +100,12 @@ async fn after_a_throttled_write_only_a_holder_trusts_its_cache() {
     expect_grant(&store, &first).await;
     let before = store.cells().requests();
     store.cells().inject(&[Throttle]);
-    queue_timeout::scope(queue_timeout::DEFAULT, pin!(store.renew(&first))).await.unwrap();
+    store.renew(&Lease { is_from_locker: true, ..first.clone() }).await.unwrap();
     assert_eq!(store.cells().requests() - before, 2);
 
     let store = self::store();
     expect_grant(&store, &first).await;
-    store.release(&first, None).await.unwrap();
+    store.release_one(&first, None).await.unwrap();
     expect_grant(&CellStore::new(store.cells().clone()), &lease()).await;
 
     let before = store.cells().requests();

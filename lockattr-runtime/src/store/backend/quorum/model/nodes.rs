@@ -9,7 +9,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use crate::error::StoreError;
-use crate::lease::{Acquired, FencingToken, Lease, Owner, Renewed};
+use crate::lease::{Acquired, FencingToken, Lease, Owner, Renewed, TakenReason};
 use crate::store::backend::quorum::votes;
 use crate::store::rules::clock::ClockReading;
 use crate::store::rules::ops::{Acquire, Release, Renew, step};
@@ -202,10 +202,8 @@ impl Response {
     /// Converts a response for `votes`. A missing one is an error.
     pub(super) fn to_acquired(response: Option<Self>) -> Result<Acquired, StoreError> {
         match response {
-            Some(Self::Granted(token)) => {
-                Ok(Acquired::Granted { token: FencingToken::new(token), remaining: TTL })
-            }
-            Some(Self::Held) => Ok(Acquired::Taken { remaining: TTL, holder: None, queued: false }),
+            Some(Self::Granted(token)) => Ok(Acquired::granted(FencingToken::new(token), TTL)),
+            Some(Self::Held) => Ok(Acquired::taken(TTL, None, TakenReason::Busy)),
             Some(Self::Spent) => Ok(Acquired::Spent),
             Some(Self::TokenRaised(_)) | None => Err(StoreError::unknown("no answer in time")),
         }

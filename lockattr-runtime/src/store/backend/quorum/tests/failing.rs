@@ -24,7 +24,7 @@ async fn all_operations_survive_any_fault_of_a_minority() {
         let record = quorum.inspect("k").await.unwrap().expect("it is held");
         assert!(matches!(record.state, RecordState::Held { .. }), "{fault:?}");
         assert_eq!(quorum.list(ListRequest::new("", None, 9)).await.unwrap().len(), 1, "{fault:?}");
-        assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released, "{fault:?}");
+        assert_eq!(quorum.release_one(&lease, None).await.unwrap(), Released::Released, "{fault:?}");
         let next = another("k");
         let token = expect_grant(&quorum, &next).await;
         assert_eq!(quorum.force_release("k", token).await.unwrap(), Forced::Released, "{fault:?}");
@@ -39,11 +39,11 @@ async fn without_a_majority_everything_fails_and_nothing_is_acquired_or_lost() {
         let (quorum, held) = (fixture.quorum(), lease("held"));
         expect_grant(&quorum, &held).await;
         fixture.inject_fault(&[0, 2, 4], fault);
-        assert!(quorum.acquire(&lease("k")).await.is_err(), "{fault:?}");
-        assert!(quorum.acquire(&lease("held")).await.is_err(), "{fault:?}");
+        assert!(quorum.acquire_one(&lease("k")).await.is_err(), "{fault:?}");
+        assert!(quorum.acquire_one(&lease("held")).await.is_err(), "{fault:?}");
         assert!(quorum.renew(&held).await.is_err(), "{fault:?}");
         assert!(quorum.inspect("k").await.is_err() || fault == Fault::LateAnswer(LATE_DELAY), "{fault:?}");
-        assert!(quorum.release(&lease("k"), None).await.is_err(), "{fault:?}");
+        assert!(quorum.release_one(&lease("k"), None).await.is_err(), "{fault:?}");
         tokio::time::sleep(LATE_DELAY * 4).await;
         assert_eq!(fixture.nodes_holding("k").await, [0; 0], "{fault:?}");
         assert_eq!(fixture.nodes_holding("held").await, [0, 1, 2, 3, 4], "{fault:?}");
@@ -57,7 +57,7 @@ async fn a_failure_says_which_nodes_failed_and_why() {
     let fixture = FiveNodes::new();
     fixture.inject_fault(&[1], Fault::Refuse);
     fixture.inject_fault(&[2, 3], Fault::Hang);
-    let error = fixture.quorum().acquire(&lease("secret-key")).await.expect_err("two are too few");
+    let error = fixture.quorum().acquire_one(&lease("secret-key")).await.expect_err("two are too few");
     let text = format!("{error}: {}", error.cause_message());
     for part in [
         "3 of the 5 stores must grant the lock",
@@ -75,7 +75,7 @@ async fn a_rejection_by_all_nodes_is_reported_as_having_no_effect() {
     let fixture = FiveNodes::new();
     fixture.inject_fault(&[0, 1, 2, 3, 4], Fault::Refuse);
     let (quorum, lease) = (fixture.quorum(), lease("k"));
-    assert!(!quorum.acquire(&lease).await.expect_err("all refuse").is_unknown());
+    assert!(!quorum.acquire_one(&lease).await.expect_err("all refuse").is_unknown());
     fixture.heal();
     expect_grant(&quorum, &lease).await;
 }
@@ -88,7 +88,7 @@ async fn grants_that_arrive_after_the_timeout_are_released() {
             node.faults().once(Verb::Acquire, fault);
         }
         let (quorum, first) = (fixture.quorum(), lease("k"));
-        assert!(quorum.acquire(&first).await.expect_err("two are too few").is_unknown());
+        assert!(quorum.acquire_one(&first).await.expect_err("two are too few").is_unknown());
         tokio::time::sleep(LATE_DELAY * 2).await;
         assert_eq!(fixture.nodes_holding("k").await, [0; 0], "{fault:?}");
         expect_grant(&quorum, &lease("k")).await;
@@ -102,7 +102,7 @@ async fn a_late_grant_on_one_node_does_not_outlive_the_release() {
     let (quorum, lease) = (fixture.quorum(), lease("k"));
     let token = expect_grant(&quorum, &lease).await;
     // Released now, because the late grant must not stay on its node when nobody would release it any more.
-    quorum.release(&lease, None).await.unwrap();
+    quorum.release_one(&lease, None).await.unwrap();
     tokio::time::sleep(LATE_DELAY * 2).await;
     assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
     assert!(expect_grant(&quorum, &another("k")).await > token);
@@ -115,7 +115,7 @@ async fn grants_in_flight_are_released_when_the_caller_cancels() {
         node.faults().once(Verb::Acquire, Fault::LateRequest(LATE_DELAY));
     }
     let (quorum, first) = (fixture.quorum(), lease("k"));
-    assert!(tokio::time::timeout(STRAGGLER_TIMEOUT / 2, quorum.acquire(&first)).await.is_err());
+    assert!(tokio::time::timeout(STRAGGLER_TIMEOUT / 2, quorum.acquire_one(&first)).await.is_err());
     tokio::time::sleep(LATE_DELAY * 2).await;
     for node in &fixture.nodes {
         assert!(node.inspect("k").await.unwrap().is_some(), "the request has not arrived");
@@ -129,7 +129,7 @@ async fn a_release_reaches_a_slow_node_although_nobody_waits_for_it() {
     let (quorum, lease) = (fixture.quorum(), lease("k"));
     expect_grant(&quorum, &lease).await;
     fixture.nodes[0].faults().once(Verb::Release, Fault::LateRequest(LATE_DELAY));
-    assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
+    assert_eq!(quorum.release_one(&lease, None).await.unwrap(), Released::Released);
     assert_eq!(fixture.nodes_holding("k").await, [0]);
     tokio::time::sleep(LATE_DELAY * 2).await;
     assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
@@ -145,7 +145,7 @@ async fn a_lease_survives_a_minority_that_restarted_empty() {
     assert!(is_held(&quorum, "k").await);
     assert!(matches!(quorum.renew(&lease).await, Ok(Renewed::Renewed { .. })));
     assert_eq!(fixture.nodes_holding("k").await, [0, 3, 4], "a renewal makes no record");
-    assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
+    assert_eq!(quorum.release_one(&lease, None).await.unwrap(), Released::Released);
     assert!(expect_grant(&quorum, &another("k")).await > token);
 }
 

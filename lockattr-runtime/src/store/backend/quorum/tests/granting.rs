@@ -3,8 +3,7 @@
 use std::pin::pin;
 
 use super::*;
-use crate::lease::Remark;
-use crate::rt::abandoned;
+use crate::lease::TakenReason;
 use crate::store::StoreExt as _;
 
 #[tokio::test(start_paused = true)]
@@ -18,8 +17,8 @@ async fn all_nodes_hold_the_lease_with_one_token_until_it_is_released() {
     }
     assert_eq!(expect_grant(&quorum, &lease).await, token, "a repeat gives the same");
     assert!(is_held(&quorum, "k").await);
-    assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::Released);
-    assert_eq!(quorum.release(&lease, None).await.unwrap(), Released::AlreadyReleased);
+    assert_eq!(quorum.release_one(&lease, None).await.unwrap(), Released::Released);
+    assert_eq!(quorum.release_one(&lease, None).await.unwrap(), Released::AlreadyReleased);
     assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
 }
 
@@ -30,7 +29,7 @@ async fn tokens_grow_from_one_majority_to_another() {
     let (quorum, first) = (fixture.quorum(), lease("k"));
     fixture.inject_fault(&[3, 4], Fault::Refuse);
     let token = expect_grant(&quorum, &first).await;
-    quorum.release(&first, None).await.unwrap();
+    quorum.release_one(&first, None).await.unwrap();
     fixture.heal();
     fixture.inject_fault(&[0], Fault::Refuse);
     // A node that did not see the first grant gives a smaller token by itself.
@@ -46,7 +45,7 @@ async fn a_token_that_did_not_get_to_a_majority_is_not_given_out() {
     for node in &fixture.nodes[2..] {
         node.faults().once(Verb::Renew, Fault::LoseRequest);
     }
-    let error = quorum.acquire(&first).await.expect_err("two have its token");
+    let error = quorum.acquire_one(&first).await.expect_err("two have its token");
     assert!(error.is_unknown());
     assert_eq!(fixture.nodes_holding("k").await, [0; 0], "it was given back");
     expect_grant(&quorum, &lease("k")).await;
@@ -59,7 +58,9 @@ async fn a_repeated_acquire_does_not_extend_the_lease() {
     expect_grant(&quorum, &lease).await;
     tokio::time::sleep(LONG_TTL / 2).await;
     let longer = Lease { ttl: LONG_TTL * 10, ..lease.clone() };
-    let Ok(Acquired::Granted { remaining, .. }) = quorum.acquire(&longer).await else { panic!("it is live") };
+    let Ok(Acquired::Granted { remaining, .. }) = quorum.acquire_one(&longer).await else {
+        panic!("it is live")
+    };
     assert!(remaining <= LONG_TTL / 2);
     tokio::time::sleep(LONG_TTL / 2).await;
     assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
@@ -70,7 +71,7 @@ async fn request_latency_is_subtracted_from_the_remaining_time() {
     let fixture = FiveNodes::new();
     fixture.inject_fault(&[0, 1], Fault::Hang);
     fixture.nodes[2].faults().once(Verb::Renew, Fault::LateAnswer(STRAGGLER_TIMEOUT / 2));
-    let Ok(Acquired::Granted { remaining, .. }) = fixture.quorum().acquire(&lease("k")).await else {
+    let Ok(Acquired::Granted { remaining, .. }) = fixture.quorum().acquire_one(&lease("k")).await else {
         panic!("three are enough")
     };
     assert!(remaining + STRAGGLER_TIMEOUT / 2 <= LONG_TTL, "{remaining:?}");
@@ -87,9 +88,9 @@ async fn a_minority_grant_is_released_and_its_owner_is_spent() {
         expect_grant(fixture.nodes[node].inner(), &other).await;
     }
     let mine = lease("k");
-    assert!(matches!(quorum.acquire(&mine).await, Ok(Acquired::Taken { .. })));
+    assert!(matches!(quorum.acquire_one(&mine).await, Ok(Acquired::Taken { .. })));
     assert_eq!(fixture.nodes_holding("k").await, [0, 1, 2, 3]);
-    assert_eq!(quorum.acquire(&mine).await.unwrap(), Acquired::Spent);
+    assert_eq!(quorum.acquire_one(&mine).await.unwrap(), Acquired::Spent);
     assert_eq!(quorum.inspect("k").await.unwrap().expect("there are records").state, RecordState::Free);
 }
 
@@ -135,14 +136,17 @@ async fn list_returns_only_keys_held_on_a_majority() {
 async fn an_abandoned_acquisition_is_rolled_back_without_writing_its_token() {
     let fixture = FiveNodes::with_clocks([0, 3, 1, 0, 2]);
     let (quorum, lease) = (fixture.quorum(), lease("k"));
-    let error = abandoned::scope(quorum.acquire_many(std::slice::from_ref(&lease))).await.unwrap_err();
-    assert!(error.granted_no_key());
+    let request = AcquireRequest::new([lease.clone()]);
+    request.abandonment.abandon(false);
+    assert!(!quorum.acquire(&request).await.unwrap_err().is_unknown());
     assert_eq!(fixture.nodes[0].faults().calls(Verb::Acquire), 0);
 
     fixture.inject_fault(&[0, 1, 2, 3, 4], Fault::LateAnswer(STRAGGLER_TIMEOUT / 5));
-    let mut acquisition = pin!(quorum.acquire(&lease));
+    let request = AcquireRequest::new([lease]);
+    let mut acquisition = pin!(quorum.acquire(&request));
     tokio::time::timeout(STRAGGLER_TIMEOUT / 10, &mut acquisition).await.unwrap_err();
-    assert!(!abandoned::scope(acquisition).await.unwrap_err().is_unknown());
+    request.abandonment.abandon(false);
+    assert!(!acquisition.await.unwrap_err().is_unknown());
     assert_eq!([Verb::Renew, Verb::Release].map(|verb| fixture.nodes[0].faults().calls(verb)), [0, 1]);
     assert_eq!(fixture.nodes_holding("k").await, [0; 0]);
 }
@@ -162,14 +166,14 @@ async fn a_quorum_finishes_cancelled_requests_only_if_all_its_nodes_do() {
 
 #[tokio::test(start_paused = true)]
 async fn a_minimum_hold_is_reported_only_if_a_majority_shows_it() {
-    for (nodes_missing_release, expected) in [(2, Some(Remark::MinHold)), (3, None)] {
+    for (nodes_missing_release, expected) in [(2, TakenReason::MinHold), (3, TakenReason::Busy)] {
         let five = FiveNodes::new();
         let (quorum, first, second) = (five.quorum(), lease("k"), lease("k"));
         expect_grant(&quorum, &first).await;
         for node in &five.nodes[nodes_missing_release..] {
-            node.inner().release(&first, Some(LONG_TTL / 2)).await.expect("it answers");
+            node.inner().release_one(&first, Some(LONG_TTL / 2)).await.expect("it answers");
         }
-        assert!(matches!(quorum.acquire(&second).await, Ok(Acquired::Taken { .. })));
-        assert_eq!(second.take_remark(), expected);
+        let response = quorum.acquire_one(&second).await.unwrap();
+        assert!(matches!(&response, Acquired::Taken { reason, .. } if *reason == expected), "{response:?}");
     }
 }

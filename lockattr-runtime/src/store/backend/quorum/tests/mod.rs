@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::lease::{Owner, RecordState};
-use crate::store::{Fault, FaultStore, MemoryStore, Verb};
+use crate::store::{Fault, FaultStore, MemoryStore, StoreExt as _, Verb};
 use crate::{Moment, SimMachine};
 
 mod building;
@@ -85,12 +85,12 @@ fn lease(key: &str) -> Lease {
 }
 
 async fn expect_grant(store: &impl Store, lease: &Lease) -> FencingToken {
-    match store.acquire(lease).await {
+    match store.acquire_one(lease).await {
         Ok(Acquired::Granted { token, .. }) => token,
         other => panic!("it must be granted, but: {other:?}"),
     }
 }
 
 async fn is_held(store: &impl Store, key: &str) -> bool {
-    matches!(store.acquire(&lease(key)).await.expect("it answers"), Acquired::Taken { .. })
+    matches!(store.acquire_one(&lease(key)).await.expect("it answers"), Acquired::Taken { .. })
 }

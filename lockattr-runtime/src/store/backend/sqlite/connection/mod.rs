@@ -211,7 +211,8 @@ mod tests {
     use super::super::SqliteStore;
     use super::file::query_i64;
     use crate::lease::{Lease, Owner};
-    use crate::store::Store as _;
+    use crate::store::contract::StoreExt as _;
+
     use std::time::Duration;
 
     async fn synchronous(store: &SqliteStore) -> Option<i64> {
@@ -228,15 +229,15 @@ mod tests {
         let lease = Lease::new("k", Owner::random(), Duration::from_secs(60));
         let yearly = Lease { once_per: Some(Duration::from_secs(366 * 24 * 3600)), ..lease.clone() };
         for (lease, keep, expected) in [(&lease, None, 1), (&yearly, None, 2), (&lease, Some(lease.ttl), 2)] {
-            store.acquire(lease).await.expect("it answers");
+            store.acquire_one(lease).await.expect("it answers");
             if keep.is_some() {
-                store.release(lease, keep).await.expect("it answers");
+                store.release_one(lease, keep).await.expect("it answers");
             }
             assert_eq!(synchronous(&store).await, Some(expected));
         }
         let success = Lease { is_success: true, ..lease.clone() };
         for (lease, expected) in [(lease, 1), (yearly.clone_with_window_unused(), 2), (success, 2)] {
-            store.release(&lease, None).await.expect("it answers");
+            store.release_one(&lease, None).await.expect("it answers");
             assert_eq!(synchronous(&store).await, Some(expected));
             store.release_many(&[lease], None).await.expect("it answers");
             assert_eq!(synchronous(&store).await, Some(expected));

@@ -8,7 +8,7 @@ mod requests;
 
 use super::*;
 use crate::lease::Owner;
-use crate::lease::{AcquiredMany, RecordState, RecordUse, Waiting};
+use crate::lease::{Acquired, RecordState, RecordUse, Waiting};
 use crate::time::Moment;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -32,7 +32,7 @@ fn apply<R: Rule>(record: &mut RecordData, request: R, at: ClockReading) -> R::R
 #[track_caller]
 fn expect_grant(record: &mut RecordData, lease: &Lease, at: ClockReading) -> u64 {
     match apply(record, Acquire(lease), at) {
-        Acquired::Granted { token, remaining } => {
+        Acquired::Granted { token, remaining, .. } => {
             assert_eq!(remaining, lease.ttl);
             token.get()
         }
@@ -56,7 +56,7 @@ fn an_owner_is_granted_at_most_one_lease() {
 
     let token = expect_grant(&mut record, &one, at(0));
     let again = apply(&mut record, Acquire(&one), at(4));
-    assert_eq!(again, Acquired::Granted { token: FencingToken::new(token), remaining: SECOND * 6 });
+    assert_eq!(again, Acquired::granted(FencingToken::new(token), SECOND * 6));
     assert_eq!(expect_held(&mut record, &two, at(4)), SECOND * 6);
     assert_eq!(apply(&mut record, Release(&one, None), at(5)), Released::Released);
     assert_eq!(apply(&mut record, Release(&one, None), at(5)), Released::AlreadyReleased);
@@ -171,7 +171,9 @@ fn a_window_offset_shifts_the_window_boundaries() {
         apply(&mut record, Release(&first, None), at(1));
         let second = minutely(offset);
         assert_eq!(expect_held(&mut record, &second, at(1)), SECOND * (next - 1), "{offset}");
-        assert_eq!(second.take_remark(), Some(Remark::WindowUsed(Some(Arc::default()))));
+        let response = apply(&mut record, Acquire(&second), at(1));
+        let used = TakenReason::WindowUsed(Some(Arc::default()));
+        assert!(matches!(response, Acquired::Taken { reason, .. } if reason == used));
         expect_grant(&mut record, &second, at(next));
     }
 }
@@ -182,12 +184,12 @@ fn taking_over_an_expired_lease_reports_its_holder() {
     let lost = lease();
     expect_grant(&mut record, &lost, at(0));
     let next = lease();
-    expect_grant(&mut record, &next, at(10));
-    assert_eq!(next.take_remark(), Some(Remark::TakenOver(Arc::default())));
+    let response = apply(&mut record, Acquire(&next), at(10));
+    assert!(matches!(response, Acquired::Granted { expired_holder: Some(_), .. }));
     apply(&mut record, Release(&next, None), at(11));
     let after = lease();
-    expect_grant(&mut record, &after, at(11));
-    assert_eq!(after.take_remark(), None);
+    let response = apply(&mut record, Acquire(&after), at(11));
+    assert!(matches!(response, Acquired::Granted { expired_holder: None, .. }));
 }
 
 #[test]
@@ -271,8 +273,8 @@ fn acquire_many_clamps_expiries_after_the_clock_is_set_back() {
     expect_grant(&mut records[0], &lease(), at(3_600));
     let both = [lease(), lease()];
     let mut attempt = |seconds| acquire_many(&mut records, &both, at(seconds)).unwrap().0;
-    assert!(matches!(attempt(0), AcquiredMany::Taken { index: 0, remaining: TTL, .. }));
-    assert!(matches!(attempt(10), AcquiredMany::Granted { .. }));
+    assert!(matches!(attempt(0), Acquired::Taken { index: 0, remaining: TTL, .. }));
+    assert!(matches!(attempt(10), Acquired::Granted { .. }));
 }
 
 #[test]
@@ -284,15 +286,15 @@ fn acquire_many_acquires_all_keys_or_none() {
     // An earlier attempt, whose response was lost, holds the first key.
     expect_grant(&mut records[0], &mine[0], at(0));
     let (response, events) = acquire_many(&mut records, &mine, at(1)).unwrap();
-    assert!(matches!(response, AcquiredMany::Taken { index: 1, .. }), "{response:?}");
+    assert!(matches!(response, Acquired::Taken { index: 1, .. }), "{response:?}");
     assert_eq!(events, [WatchEvent::Freed("k".into())]);
     assert_eq!(records[0].state(at(1).now), RecordState::Free);
     apply(&mut records[1], Release(&other, None), at(2));
     let next = [lease(), lease()];
     let (response, _) = acquire_many(&mut records, &next, at(2)).unwrap();
-    assert!(matches!(response, AcquiredMany::Granted { remaining: TTL, .. }), "{response:?}");
+    assert!(matches!(response, Acquired::Granted { remaining: TTL, .. }), "{response:?}");
     let (responses, _) = release_many(&mut records, &next, None, at(3)).unwrap();
-    assert_eq!(responses, [Released::Released; 2]);
+    assert_eq!(responses, Released::Released);
 }
 
 #[test]

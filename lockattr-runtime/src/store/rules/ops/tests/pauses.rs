@@ -33,8 +33,10 @@ fn a_pause_changes_three_fields_and_ends_on_time() {
     );
 
     let next = Lease { lock_delay: TTL, ..job(true) };
-    assert_eq!(expect_held(&mut record, &next, at(99)), SECOND);
-    assert_eq!(next.take_remark_and_blocking_run(), (Some(Remark::Paused), None));
+    assert_eq!(
+        apply(&mut record, Acquire(&next), at(99)),
+        Acquired::taken(SECOND, None, TakenReason::Paused)
+    );
     assert!(!record.is_collectable(Duration::ZERO, at(99)));
 
     assert_eq!(pause(&mut record, 0, end), Paused::NotPaused);

@@ -12,7 +12,7 @@ fn job(is_provisional: bool) -> Lease {
 
 fn is_done(record: &mut RecordData, lease: &Lease, at: ClockReading) -> bool {
     expect_held(record, lease, at);
-    lease.take_remark_and_blocking_run().1.is_some_and(|run| run.is_done)
+    apply(record, Acquire(lease), at).hints().blocking_run.is_some_and(|run| run.is_done)
 }
 
 #[test]

@@ -15,12 +15,11 @@ fn once_per(seconds: u32) -> Lease {
 }
 
 #[test]
-fn a_repeated_acquire_returns_the_same_token_block_and_remark() {
+fn a_repeated_acquire_returns_the_same_token_block() {
     let (mut record, _) = held_record();
     let block = Lease { tokens: 5, ..lease() };
     let first = expect_grant(&mut record, &block, at(10));
     assert_eq!(expect_grant(&mut record, &block, at(10)), first);
-    assert_eq!(block.take_remark(), Some(Remark::TakenOver(Arc::default())));
 }
 
 #[test]
@@ -57,7 +56,7 @@ fn each_response_declares_whether_it_depends_on_record_clock_or_pending_writes()
 #[test]
 fn a_pinned_record_is_reported_as_held_except_to_its_owner() {
     let (record, owner) = held_record();
-    let taken = Acquired::taken(Duration::ZERO, Some(Arc::default()));
+    let taken = Acquired::taken(Duration::ZERO, Some(Arc::default()), TakenReason::Busy);
     assert_eq!(Acquire(&lease()).response_while_pinned(&record), Some(taken));
     assert_eq!(Acquire(&owner).response_while_pinned(&record), None);
     assert_eq!(Reopen(FencingToken::new(record.token)).response_while_pinned(&record), Some(Reopened::Taken));
@@ -81,7 +80,7 @@ fn only_an_exclusive_waiter_with_a_watch_is_queued() {
         let waiting = Waiting::new(watch, at(0).now, TTL);
         let (response, event) =
             step(&mut held_record().0, AcquireOrEnqueue(&waiter, waiting), at(0)).unwrap();
-        assert_eq!(response, Acquired::taken(TTL, Some(Arc::default())));
+        assert_eq!(response, Acquired::taken(TTL, Some(Arc::default()), TakenReason::Busy));
         assert_eq!(event, Some(WatchEvent::Wanted("k".into(), 0)));
     }
 }

@@ -20,7 +20,7 @@ use super::address::{tls_hostnames, with_host_and_port};
 use super::endpoint::Endpoint;
 use super::slots::{self, Address, PrimaryInfo, SlotMap, hash_slot};
 use crate::error::StoreError;
-use crate::rt::abandoned::{cancelled_error, fail_if_abandoned, run_until_abandoned};
+use crate::rt::caller::{cancelled_error, fail_if_abandoned, run_until_abandoned};
 use crate::rt::future::BoxFuture;
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::connection::transport::config::Config;

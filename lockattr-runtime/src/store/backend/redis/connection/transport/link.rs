@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::batch_queue::BatchQueue;
 use super::checks::Checks;
 use super::replicas::{MIN_WAIT_COMMAND_TIMEOUT, ReplicaAckTracker};
-use crate::rt::abandoned::is_abandoned;
+use crate::rt::caller::is_abandoned;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::{Script, unwrap_response};

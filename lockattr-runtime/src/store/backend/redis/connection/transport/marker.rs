@@ -10,7 +10,7 @@ use super::checks::Check;
 use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::StoreError;
-use crate::rt::abandoned::{cancelled_error, run_until_abandoned};
+use crate::rt::caller::{cancelled_error, run_until_abandoned};
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::CHECK_SERVER;

@@ -12,7 +12,7 @@ use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::{Capability, StoreError};
 use crate::lease::Lease;
-use crate::rt::abandoned;
+use crate::rt::caller::{Caller, fail_if_abandoned};
 use crate::store::backend::redis::queries::Script;
 use crate::store::backend::redis::{codec, error};
 use crate::time::Moment;
@@ -67,7 +67,7 @@ pub(crate) async fn send_in_batch_if_busy(
     fill: Fill<'_>,
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;
-    abandoned::fail_if_abandoned()?;
+    fail_if_abandoned()?;
     // Requests to a cluster node are never batched, because the keys of one script must share a hash slot.
     let Some(connection) = node
         .get_or_start_connecting()?
@@ -81,7 +81,7 @@ pub(crate) async fn send_in_batch_if_busy(
     let reply = match response {
         Some(response) => ScriptReply::new(response, script, node, connection, sent),
         // The batch may have applied the request before it failed, so even an abandoned one needs its own response.
-        None => Box::pin(abandoned::shield(send_script(node, script, false, fill))).await?,
+        None => Caller::default().scope(Box::pin(send_script(node, script, false, fill))).await?,
     };
     reply.map(Some).map_err(|error| error::to_store_error(&error, Some(script)))
 }
