@@ -7,8 +7,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use lockattr::lease::FencingToken;
-use lockattr::{Held, LockError, Locker, distributed_lock, store::MemoryStore};
+use lockattr::{FencingToken, Held, LockError, Locker, distributed_lock, store::MemoryStore};
 
 /// The protected resource. In SQL: `update … set value = $1, fence = $2 where id = $3 and fence <= $2`.
 #[derive(Default)]

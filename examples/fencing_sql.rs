@@ -5,8 +5,7 @@
 //! too, as the manual's fencing guide shows.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
-use lockattr::lease::FencingToken;
-use lockattr::{Locker, current, distributed_lock, store::MemoryStore};
+use lockattr::{FencingToken, Locker, current, distributed_lock, store::MemoryStore};
 use sqlx::sqlite::{SqlitePool, SqlitePoolOptions};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;

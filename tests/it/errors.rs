@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Owner};
-use lockattr::store::{MySqlOptions, PostgresOptions, RedisOptions, SqliteStore, Store};
+use lockattr::store::custom::{Lease, Owner, Store};
+use lockattr::store::{MySqlOptions, PostgresOptions, RedisOptions, SqliteStore};
 use lockattr::{LockError, Locker, redis, sqlx};
 use lockattr_runtime::store::StoreExt as _;
 

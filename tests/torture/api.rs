@@ -166,7 +166,7 @@ async fn critical_section(context: &CallContext, held: &Held, call: &Call) -> Re
 
     let mut read = Vec::new();
     for key in held.keys() {
-        let token = held.token_of(key).map_or(0, lockattr::lease::FencingToken::get);
+        let token = held.token_of(key).map_or(0, lockattr::FencingToken::get);
         read.push((key, token, register.read(op, key, token, call.blocking)));
     }
 

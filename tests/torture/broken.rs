@@ -4,9 +4,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Record, RecordState, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, ListRequest, ReleaseRequest, StoreInfo};
-use lockattr::store::{Feature, Store, StoreError};
+use lockattr::FencingToken;
+use lockattr::lease::{Mode, Record, RecordState};
+use lockattr::store::StoreError;
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, ListRequest, ReleaseRequest, Released, Renewed, Store,
+    StoreInfo,
+};
 use lockattr_runtime::store::StoreExt as _;
 
 type Join = (Arc<str>, FencingToken);

@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use lockattr::Moment;
+use lockattr::store::custom::Moment;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::{Locker, Moment};
+use lockattr::Locker;
+use lockattr::store::custom::Moment;
 
 use crate::Failure;
 use crate::checker::{self, Report};

@@ -4,7 +4,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use lockattr::Moment;
+use lockattr::store::custom::Moment;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

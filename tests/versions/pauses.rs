@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use lockattr::Locker;
 use lockattr::lease::{Paused, RunOutcome};
-use lockattr::{Locker, Moment};
+use lockattr::store::custom::Moment;
 
 use crate::records::run_worker;
 use crate::servers::Failure;

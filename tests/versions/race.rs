@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lockattr::Moment;
+use lockattr::store::custom::Moment;
 
 use crate::IS_WORKER_VAR;
 use crate::servers::Failure;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use lockattr::Locker;
 use lockattr::lease::RecordState;
-use lockattr::{Locker, Moment};
+use lockattr::store::custom::Moment;
 
 use crate::race::race_exclusive;
 use crate::servers::Failure;

@@ -6,7 +6,8 @@ use std::io::{Write as _, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use lockattr::{LockError, Locker, Moment, Ticket, Wait};
+use lockattr::store::custom::Moment;
+use lockattr::{LockError, Locker, Ticket, Wait};
 use serde_json::json;
 
 use super::release::RELEASE_RETRY_TIMEOUT;

@@ -6,9 +6,9 @@ use std::net::TcpListener;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use lockattr::lease::{Holder, Lease, Owner};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest};
-use lockattr::store::{RedisStore, Store};
+use lockattr::lease::Holder;
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{AcquireRequest, Lease, Owner, ReleaseRequest, Store};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

@@ -24,7 +24,7 @@ impl FencingToken {
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
-    /// use lockattr::lease::FencingToken;
+    /// use lockattr::FencingToken;
     ///
     /// let token = FencingToken::new(1_700_000_000_000_000);
     /// // The client:
@@ -55,7 +55,7 @@ impl FencingToken {
     ///
     /// ```
     /// # extern crate lockattr_runtime as lockattr;
-    /// use lockattr::lease::FencingToken;
+    /// use lockattr::FencingToken;
     ///
     /// let token = FencingToken::new(1_700_000_000_000_000);
     /// assert_eq!(token.as_i64(), 1_700_000_000_000_000_i64);

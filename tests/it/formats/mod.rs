@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use lockattr::LockError;
+use lockattr::store::custom::Store;
 use lockattr::store::{
     DynamoDbStore, EtcdStore, KubernetesStore, MongoDbStore, MySqlStore, NatsStore, PostgresStore,
-    RedisStore, S3Store, SqliteStore, Store, ZooKeeperStore,
+    RedisStore, S3Store, SqliteStore, ZooKeeperStore,
 };
 
 fn dumps() -> PathBuf {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use lockattr::lease::{Mode, Record, RecordState, RunOutcome};
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 use lockattr::{LockBuilder, LockError, Locker, Ticket};
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -4,9 +4,8 @@ use std::future::pending;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use lockattr::lease::Acquired;
-use lockattr::store::custom::{AcquireRequest, StoreInfo};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError, Verb};
+use lockattr::store::custom::{AcquireRequest, Acquired, Feature, Store, StoreInfo};
+use lockattr::store::{MemoryStore, StoreError, Verb};
 use lockattr::{Leader, LockError, Locker, OnLost, SimMachine};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::mpsc::unbounded_channel;

@@ -2,8 +2,8 @@
 
 use std::task::ready;
 
-use lockattr::store::custom::StoreInfo;
-use lockattr::store::{Fault, Feature, MemoryStore, Store, TtlRange, Verb, Watch};
+use lockattr::store::custom::{Feature, Store, StoreInfo, TtlRange, Watch};
+use lockattr::store::{Fault, MemoryStore, Verb};
 use lockattr::{LockBuilder, LockError, Locker, SimMachine, Ticket, Wait};
 use tokio::time::{sleep, timeout};
 

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use lockattr::Moment;
 use lockattr::store::MemoryStore;
+use lockattr::store::custom::Moment;
 use tokio::time::Instant;
 
 /// Where the clock starts: far enough from zero for any number of steps back.

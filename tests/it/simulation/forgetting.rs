@@ -4,10 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError};
-use lockattr::{Held, LockError, Locker, Moment, SimMachine};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, Moment, ReleaseRequest, Released, Renewed, Store, StoreInfo,
+};
+use lockattr::store::{MemoryStore, StoreError};
+use lockattr::{Held, LockError, Locker, SimMachine};
 use lockattr_runtime::store::{Occasion, ServerMonitor, StoreExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

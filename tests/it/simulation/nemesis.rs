@@ -90,7 +90,7 @@ fn inject(world: &Arc<World>, fault: Fault, machine: usize, time: Duration, rng:
         Fault::ForceRelease => {
             let key = format!("key-{}", rng.below(world.scenario.keys));
             if let Some(token) = world.oracle.last_token(&key) {
-                let _ = world.oracle.force_release(&key, lockattr::lease::FencingToken::new(token));
+                let _ = world.oracle.force_release(&key, lockattr::FencingToken::new(token));
             }
         }
         Fault::ShutDown => shut_down(world, machine, time / 4),

@@ -6,11 +6,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Record, Released, Renewed};
+use lockattr::lease::Record;
 use lockattr::store::custom::{
-    AcquireRequest, AdminAction, Administered, ListRequest, ReleaseRequest, StoreInfo,
+    AcquireRequest, Acquired, AdminAction, Administered, Feature, Lease, ListRequest, ReleaseRequest,
+    Released, Renewed, Store, StoreInfo, WaitlistRequest, WaitlistStatus, Wake, Watch,
 };
-use lockattr::store::{Audit, Feature, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
+use lockattr::store::{Audit, StoreError};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 

@@ -1,6 +1,6 @@
 //! A store that cannot acquire several keys atomically.
 
-use lockattr::store::{Feature, Store};
+use lockattr::store::custom::{Feature, Store};
 
 use super::network::Network;
 

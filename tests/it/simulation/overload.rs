@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError};
-use lockattr::{Guard, LockError, Locker, Moment, SimMachine};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, Moment, ReleaseRequest, Released, Renewed, Store, StoreInfo,
+};
+use lockattr::store::{MemoryStore, StoreError};
+use lockattr::{Guard, LockError, Locker, SimMachine};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::store::Store as _;
-use lockattr::store::custom::ListRequest;
+use lockattr::store::custom::{ListRequest, Store as _};
 use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Mode, Owner};
+use lockattr::lease::Mode;
+use lockattr::store::custom::{Lease, Owner};
 
 use super::oracle::LeaseEnd;
 

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, ReleaseRequest, Released, Renewed, Store,
+};
+use lockattr::store::{MemoryStore, StoreError};
 use lockattr::{LockBuilder, Locker, SimMachine};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::Semaphore;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Released};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
-use lockattr::store::{EtcdStore, Feature, RedisStore, SqliteStore, Store, StoreError};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, ReleaseRequest, Released, Store, StoreInfo,
+};
+use lockattr::store::{EtcdStore, RedisStore, SqliteStore, StoreError};
 use lockattr::{LockBuilder, Locker};
 use tokio::sync::Notify;
 use tokio::time::timeout;

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-use lockattr::lease::{Holder, Lease, Mode, Owner};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{
-    Audit, Cell, CellStore, Cells, Change, Feature, Level, Store, StoreError, Watch, run_in_background,
+use lockattr::lease::{Holder, Mode};
+use lockattr::store::custom::{
+    Cell, CellStore, Cells, Change, Feature, Lease, ListRequest, Owner, Store, Watch, run_in_background,
 };
+use lockattr::store::{Audit, Level, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 /// Keeps keys in the order of their last write.

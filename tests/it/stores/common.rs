@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{Acquired, FencingToken, Lease, Owner, RecordState, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{FaultStore, Store, StoreError, Verb, Wake, Watch};
-use lockattr::{LockError, Locker};
+use lockattr::lease::RecordState;
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Owner, Released, Renewed, Store, Wake, Watch};
+use lockattr::store::{FaultStore, StoreError, Verb};
+use lockattr::{FencingToken, LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 
 use crate::servers::{self, clock::Clock};

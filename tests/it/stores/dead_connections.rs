@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use lockattr::lease::Renewed;
-use lockattr::store::{KubernetesStore, MongoDbStore, MySqlStore, PostgresStore, Store};
+use lockattr::store::custom::{Renewed, Store};
+use lockattr::store::{KubernetesStore, MongoDbStore, MySqlStore, PostgresStore};
 
 use super::balancer::LoadBalancer;
 use super::common::{fill_pool, lease, must_acquire};

@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Finding, Level, StoreError};
+use lockattr::store::custom::{Cell, CellStore, Cells, Change};
+use lockattr::store::{Audit, Finding, Level, StoreError};
 use sha2::{Digest as _, Sha256};
 
 /// The resolution of the file server's timestamps.

@@ -5,7 +5,8 @@
 use std::time::Instant;
 
 use lockattr::Locker;
-use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, SqliteStore, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, SqliteStore};
 use mongodb::bson::{Document, doc};
 use sqlx::{AssertSqlSafe, MySqlPool, PgPool, SqlitePool, raw_sql};
 

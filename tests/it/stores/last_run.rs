@@ -5,9 +5,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, stream};
-use lockattr::lease::{Acquired, Forced, LastRun, Record, RecordState, Released, Reopened, RunOutcome};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, TakenReason};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError};
+use lockattr::lease::{Forced, LastRun, Record, RecordState, Reopened, RunOutcome};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, ReleaseRequest, Released, Store, TakenReason,
+};
+use lockattr::store::{MemoryStore, StoreError};
 use lockattr::{Guard, LockBuilder, LockError, Locker};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

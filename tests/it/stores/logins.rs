@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use lockattr::store::{MySqlOptions, PostgresOptions, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{MySqlOptions, PostgresOptions};
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::net::TcpStream;

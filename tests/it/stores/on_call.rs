@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lockattr::lease::{Forced, RecordState};
-use lockattr::store::custom::{AdminAction, Administered};
-use lockattr::store::{MemoryStore, Store, StoreError};
+use lockattr::store::custom::{AdminAction, Administered, Store};
+use lockattr::store::{MemoryStore, StoreError};
 use lockattr::{LockError, Locker};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

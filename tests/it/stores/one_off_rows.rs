@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use futures_util::future::join_all;
-use lockattr::store::{CellStore, Cells, KubernetesStore, NatsStore, SqliteStore, Store};
+use lockattr::store::custom::{CellStore, Cells, Store};
+use lockattr::store::{KubernetesStore, NatsStore, SqliteStore};
 use lockattr::{LockError, Locker, distributed_lock, key};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, SqlitePool};

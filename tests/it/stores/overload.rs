@@ -7,7 +7,8 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use lockattr::lease::RecordState;
-use lockattr::store::{QuorumOptions, SqliteOptions, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{QuorumOptions, SqliteOptions};
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Connection as _, Executor as _};

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use lockattr::store::{FaultStore, Feature, MemoryStore, Store};
-use lockattr::{Locker, Moment, SimMachine, Wait};
+use lockattr::store::custom::{Feature, Moment, Store};
+use lockattr::store::{FaultStore, MemoryStore};
+use lockattr::{Locker, SimMachine, Wait};
 use proptest::prelude::*;
 use tokio::time::{sleep, timeout};
 

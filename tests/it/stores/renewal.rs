@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use lockattr::LockError;
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 
 use super::certificate::Authority;
 use super::common::{error_cause, eventually};

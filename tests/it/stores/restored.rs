@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{Acquired, Lease, Owner};
-use lockattr::store::Store;
+use lockattr::store::custom::{Acquired, Lease, Owner, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{lease, must_acquire};

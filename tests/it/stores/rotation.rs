@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use lockattr::store::{Credentials, PostgresOptions, PostgresStore, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{Credentials, PostgresOptions, PostgresStore};
 use lockattr::{Guard, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::doc;

@@ -4,8 +4,8 @@
 #[path = "../../torture/broken.rs"]
 mod broken;
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{CheckOutcome, MemoryStore, SelfTest, Store};
+use lockattr::store::custom::{ListRequest, Store};
+use lockattr::store::{CheckOutcome, MemoryStore, SelfTest};
 use lockattr::{LockError, Locker};
 
 use self::broken::{BrokenStore, Fault};

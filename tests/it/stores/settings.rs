@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 use tokio::task::JoinSet;
 
 use super::common::{TTL, call_every_method, contend_for_one_key};

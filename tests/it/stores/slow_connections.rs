@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockattr::Locker;
-use lockattr::store::{Credentials, MySqlOptions, PostgresOptions, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{Credentials, MySqlOptions, PostgresOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,7 @@
 //! A row with an impossible value is an error, never a free key.
 
-use lockattr::lease::{Lease, Owner};
-use lockattr::store::{SqliteStore, Store};
+use lockattr::store::SqliteStore;
+use lockattr::store::custom::{Lease, Owner, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{TTL, error_cause, must_acquire};

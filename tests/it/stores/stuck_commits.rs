@@ -1,6 +1,7 @@
 //! SQL servers whose synchronous standby is down.
 
-use lockattr::store::{MySqlStore, PostgresStore, Store, StoreError};
+use lockattr::store::custom::Store;
+use lockattr::store::{MySqlStore, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 

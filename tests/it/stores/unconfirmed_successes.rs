@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Lease, RecordState, Released};
-use lockattr::store::Store;
+use lockattr::lease::RecordState;
+use lockattr::store::custom::{Lease, Released, Store};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::time::{sleep, timeout};
 

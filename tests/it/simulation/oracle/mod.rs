@@ -11,9 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Lease, Owner, Released, Renewed, Waiting};
-use lockattr::store::custom::TakenReason;
-use lockattr::store::{MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Wake, Watch};
+use lockattr::FencingToken;
+use lockattr::lease::Forced;
+use lockattr::store::custom::{
+    Acquired, Lease, Owner, Released, Renewed, Store, TakenReason, Waiting, WaitlistRequest, WaitlistStatus,
+    Wake, Watch,
+};
+use lockattr::store::{MemoryStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 

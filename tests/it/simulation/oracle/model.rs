@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::lease::{FencingToken, Lease, Mode, Owner};
-use lockattr::store::{Feature, Store as _};
+use lockattr::FencingToken;
+use lockattr::lease::Mode;
+use lockattr::store::custom::{Feature, Lease, Owner, Store as _};
 
 use super::{Oracle, op_of};
 use crate::simulation::history::Violation;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{FencingToken, Lease, Paused, RunOutcome};
-use lockattr::store::Store as _;
+use lockattr::FencingToken;
+use lockattr::lease::{Paused, RunOutcome};
+use lockattr::store::custom::{Lease, Store as _};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::{ExclusiveLease, LeaseEnd, Oracle, expect_ready};

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Holder, Lease, RecordState, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, Store, StoreError, Wake};
+use lockattr::lease::{Holder, RecordState};
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Released, Renewed, Store, Wake};
+use lockattr::store::{MongoDbStore, MySqlStore, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::doc;
 use sqlx::Executor as _;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
-use lockattr::lease::{Acquired, Mode, Owner};
-use lockattr::store::custom::ListRequest;
+use lockattr::lease::Mode;
+use lockattr::store::custom::{Acquired, ListRequest, Owner};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::PgPool;
 

@@ -8,9 +8,9 @@ use std::num::NonZeroU32;
 use std::sync::OnceLock;
 
 use futures_util::future::join_all;
-use lockattr::lease::{Mode, Owner};
-use lockattr::store::custom::AcquireRequest;
-use lockattr::store::{Feature, MemoryStore};
+use lockattr::lease::Mode;
+use lockattr::store::MemoryStore;
+use lockattr::store::custom::{AcquireRequest, Feature, Owner};
 use sqlx::postgres::PgListener;
 use sqlx::{AssertSqlSafe, PgPool};
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::future::{Ready, ready};
 use std::sync::{Arc, Mutex, Weak};
 
-use lockattr::store::{Audit, Cell, CellStore, Cells, Change, Level, StoreError};
+use lockattr::store::custom::{Cell, CellStore, Cells, Change};
+use lockattr::store::{Audit, Level, StoreError};
 
 /// A key's bytes, its write count, and the session that owns its marker.
 type Record = (Vec<u8>, u64, Option<Weak<()>>);

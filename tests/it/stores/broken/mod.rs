@@ -8,11 +8,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use lockattr::conformance::{cases, run};
-use lockattr::lease::{Acquired, Forced, Lease, Record, RecordState, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, AdminAction, Administered, ReleaseRequest, StoreInfo};
-use lockattr::store::{
-    Audit, Feature, MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus, Watch,
+use lockattr::lease::{Forced, Record, RecordState};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, AdminAction, Administered, Feature, Lease, ReleaseRequest, Released, Renewed,
+    Store, StoreInfo, WaitlistRequest, WaitlistStatus, Watch,
 };
+use lockattr::store::{Audit, MemoryStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{Acquired, Lease, Released};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, TakenReason};
-use lockattr::store::{Feature, MemoryStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, ReleaseRequest, Released, Store, TakenReason, WaitlistRequest,
+    WaitlistStatus,
+};
+use lockattr::store::{MemoryStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 /// Longer than the conformance suite allows a turn before it suspects a slow machine.

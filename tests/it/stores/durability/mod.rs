@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::{Lease, Owner, Renewed};
-use lockattr::store::Store;
+use lockattr::store::custom::{Lease, Owner, Renewed, Store};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

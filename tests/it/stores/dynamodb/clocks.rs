@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner, Renewed};
-use lockattr::store::{DynamoDbStore, Store as _};
+use lockattr::store::DynamoDbStore;
+use lockattr::store::custom::{Acquired, Lease, Owner, Renewed, Store as _};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::gateway::{Gateway, Response};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{DynamoDbStore, Store as _};
+use lockattr::store::DynamoDbStore;
+use lockattr::store::custom::{ListRequest, Store as _};
 
 use super::gateway::{Gateway, header};
 use super::{connect, new_key, stored_item};

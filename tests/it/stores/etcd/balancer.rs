@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::etcd_client::{Client, ConnectOptions};
-use lockattr::lease::Renewed;
-use lockattr::store::{EtcdOptions, EtcdStore, Store as _, StoreError, Wake, Watch};
+use lockattr::store::custom::{Renewed, Store as _, Wake, Watch};
+use lockattr::store::{EtcdOptions, EtcdStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;

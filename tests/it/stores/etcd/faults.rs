@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use lockattr::Locker;
 use lockattr::etcd_client::Client;
-use lockattr::lease::{Acquired, Lease, Owner, RecordState};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{EtcdStore, Store};
+use lockattr::lease::RecordState;
+use lockattr::store::EtcdStore;
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Owner, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::proxy::{Omit, Proxy};

@@ -14,8 +14,9 @@ use lockattr::etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, ConnectOptions, Permission,
     PermissionType,
 };
-use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
-use lockattr::store::{EtcdOptions, EtcdStore, Level, Store};
+use lockattr::lease::RecordState;
+use lockattr::store::custom::{Acquired, Lease, Owner, Released, Renewed, Store};
+use lockattr::store::{EtcdOptions, EtcdStore, Level};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;

@@ -1,6 +1,7 @@
 //! TLS from the URL.
 
-use lockattr::store::{EtcdStore, Store as _};
+use lockattr::store::EtcdStore;
+use lockattr::store::custom::Store as _;
 
 use crate::servers::{Server, etcd::Etcd, proxy};
 use crate::stores::certificate::{Authority, Identity};

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::future::join_all;
 use lockattr::lease::Mode;
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 use lockattr::{LockBuilder, Locker};
 
 use super::conditions::{Clients, permits};

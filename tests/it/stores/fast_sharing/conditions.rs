@@ -7,8 +7,9 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use lockattr::lease::{Forced, Holder, Lease, Mode, Owner, RecordState, Released};
-use lockattr::store::{RedisStore, Store};
+use lockattr::lease::{Forced, Holder, Mode, RecordState};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Lease, Owner, Released, Store};
 use lockattr::uuid::Uuid;
 use lockattr_runtime::store::StoreExt as _;
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Holder, Lease, Mode, Owner, RecordState};
-use lockattr::store::{MemoryStore, PostgresStore, RedisStore, Store};
+use lockattr::lease::{Holder, Mode, RecordState};
+use lockattr::store::custom::{Acquired, Lease, Owner, Store};
+use lockattr::store::{MemoryStore, PostgresStore, RedisStore};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;

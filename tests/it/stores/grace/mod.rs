@@ -10,7 +10,7 @@ mod relay;
 
 use std::time::Duration;
 
-use lockattr::store::Store;
+use lockattr::store::custom::Store;
 use lockattr::{Guard, LockBuilder, LockError, Locker};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

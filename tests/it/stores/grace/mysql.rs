@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{MySqlStore, Store};
+use lockattr::store::MySqlStore;
+use lockattr::store::custom::{ListRequest, Store};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection};
 
 use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{PostgresStore, Store};
+use lockattr::store::PostgresStore;
+use lockattr::store::custom::{ListRequest, Store};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use tokio::task::JoinSet;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::store::{RedisStore, Store};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::Store;
 use lockattr::{Locker, LossCause};
 use tokio::task::JoinSet;
 

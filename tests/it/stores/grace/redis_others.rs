@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{Level, RedisStore, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{Level, RedisStore};
 use tokio::time::sleep;
 
 use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until, with_parameter};

@@ -3,9 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Owner, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{KubernetesStore, Store};
+use lockattr::store::KubernetesStore;
+use lockattr::store::custom::{Lease, ListRequest, Owner, Renewed, Store};
 use lockattr::{LockError, Locker};
 
 use super::server;

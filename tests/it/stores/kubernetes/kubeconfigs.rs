@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use data_encoding::{BASE64, BASE64_MIME};
 use lockattr::LockError;
-use lockattr::store::{KubernetesStore, Store};
+use lockattr::store::KubernetesStore;
+use lockattr::store::custom::Store;
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -10,7 +10,8 @@ mod restores;
 mod throttling;
 
 use lockattr::Locker;
-use lockattr::store::{KubernetesStore, Store};
+use lockattr::store::KubernetesStore;
+use lockattr::store::custom::Store;
 use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{error_cause, lease, must_acquire};

@@ -5,7 +5,8 @@ use std::fs;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::get;
-use lockattr::store::{KubernetesStore, Store as _};
+use lockattr::store::KubernetesStore;
+use lockattr::store::custom::Store as _;
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 

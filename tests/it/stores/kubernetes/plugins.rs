@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
-use lockattr::lease::Renewed;
-use lockattr::store::{KubernetesStore, Store};
+use lockattr::store::KubernetesStore;
+use lockattr::store::custom::{Renewed, Store};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::sync::{Notify, watch};

@@ -3,7 +3,8 @@
 use axum::http::StatusCode;
 use axum::routing::get;
 use lockattr::LockError;
-use lockattr::store::{KubernetesStore, Level, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{KubernetesStore, Level};
 use lockattr_runtime::store::StoreExt as _;
 
 use crate::stores::common::{error_cause, lease, permanent_error};

@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner};
-use lockattr::store::Store;
+use lockattr::store::custom::{Acquired, Lease, Owner, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::{open_store, server};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use lockattr::lease::{Acquired, Holder, Mode, RecordState, Released, Renewed};
-use lockattr::store::custom::TakenReason;
+use lockattr::lease::{Holder, Mode, RecordState};
+use lockattr::store::custom::{Acquired, Released, Renewed, TakenReason};
 
 use super::reference::{HolderId, Model, ModelRecord, Request, ms, token};
 

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use lockattr::Moment;
-use lockattr::lease::{Lease, Mode, Owner, RecordState};
-use lockattr::store::custom::{Acquired, ListRequest, TakenReason};
-use lockattr::store::{MemoryStore, Store};
+use lockattr::lease::{Mode, RecordState};
+use lockattr::store::MemoryStore;
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Moment, Owner, Store, TakenReason};
 use lockattr_runtime::store::StoreExt as _;
 use proptest::prelude::*;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Forced, Mode, RecordState, Released, Renewed};
-use lockattr::store::custom::TakenReason;
+use lockattr::FencingToken;
+use lockattr::lease::{Forced, Mode, RecordState};
+use lockattr::store::custom::{Acquired, Released, Renewed, TakenReason};
 
 use super::EPOCH;
 use super::groups::Group;

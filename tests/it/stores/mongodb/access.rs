@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Holder, RecordState, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Credentials, Level, MongoDbOptions, MongoDbStore, Store};
+use lockattr::lease::{Holder, RecordState};
+use lockattr::store::custom::{Acquired, ListRequest, Released, Renewed, Store};
+use lockattr::store::{Credentials, Level, MongoDbOptions, MongoDbStore};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::bson::{Document, doc};
 use mongodb::event::EventHandler;

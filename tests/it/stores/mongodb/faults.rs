@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
-use lockattr::store::{MongoDbStore, Store, StoreError, Wake};
+use lockattr::lease::RecordState;
+use lockattr::store::custom::{Acquired, Lease, Owner, Released, Renewed, Store, Wake};
+use lockattr::store::{MongoDbStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::{Document, doc};

@@ -1,6 +1,7 @@
 //! What hosted deployments need: TLS, other drivers' URLs, missing commands and latency.
 
-use lockattr::store::{MongoDbStore, Store as _};
+use lockattr::store::MongoDbStore;
+use lockattr::store::custom::Store as _;
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::doc;

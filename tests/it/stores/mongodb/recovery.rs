@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::store::{Credentials, MongoDbOptions, MongoDbStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{Credentials, MongoDbOptions, MongoDbStore};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};
 use mongodb::event::EventHandler;

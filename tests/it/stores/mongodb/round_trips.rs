@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use lockattr::lease::Acquired;
-use lockattr::store::{MongoDbOptions, Store as _};
+use lockattr::store::MongoDbOptions;
+use lockattr::store::custom::{Acquired, Store as _};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::event::{EventHandler, command::CommandEvent};
 use mongodb::options::ClientOptions;

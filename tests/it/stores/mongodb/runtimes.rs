@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{MongoDbOptions, MongoDbStore};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use tokio::runtime::Builder;

@@ -1,7 +1,8 @@
 //! Writes that the primary applies, but that a majority does not acknowledge.
 
 use lockattr::Locker;
-use lockattr::store::{MongoDbStore, Store as _};
+use lockattr::store::MongoDbStore;
+use lockattr::store::custom::Store as _;
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::doc;

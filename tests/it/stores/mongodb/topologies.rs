@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
+use lockattr::store::custom::{ListRequest, Store as _};
+use lockattr::store::{MongoDbOptions, MongoDbStore};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::{Document, doc};

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use lockattr::store::{MongoDbOptions, MongoDbStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{MongoDbOptions, MongoDbStore};
 use lockattr::{LockBuilder, Locker};
 use mongodb::Client;
 use mongodb::bson::{Document, doc};

@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner};
+use lockattr::store::custom::{Acquired, Lease, Owner, Store};
 use lockattr::store::{
     EtcdStore, KubernetesStore, MongoDbStore, MySqlStore, PostgresStore, RedisStore, S3Store, SqliteStore,
-    Store, Usage,
+    Usage,
 };
 use lockattr::uuid::Uuid;
 use lockattr_runtime::store::StoreExt as _;

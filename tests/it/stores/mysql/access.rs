@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Released};
-use lockattr::store::{Credentials, Level, MySqlOptions, MySqlStore, Store};
+use lockattr::store::custom::{Acquired, Released, Store};
+use lockattr::store::{Credentials, Level, MySqlOptions, MySqlStore};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::Row as _;
 

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{Acquired, RecordState, Released, Renewed};
-use lockattr::store::{MySqlStore, Store};
+use lockattr::lease::RecordState;
+use lockattr::store::MySqlStore;
+use lockattr::store::custom::{Acquired, Released, Renewed, Store};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
-use lockattr::store::{Level, MySqlStore, Store};
+use lockattr::store::custom::{Acquired, Lease, Released, Renewed, Store};
+use lockattr::store::{Level, MySqlStore};
 use lockattr::{LockBuilder, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{Level, MySqlStore, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{Level, MySqlStore};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::Executor as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

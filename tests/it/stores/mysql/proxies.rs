@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{MySqlStore, Store};
+use lockattr::store::MySqlStore;
+use lockattr::store::custom::Store;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockattr::Locker;
-use lockattr::lease::{Released, Renewed};
-use lockattr::store::{MySqlStore, Store, StoreError};
+use lockattr::store::custom::{Released, Renewed, Store};
+use lockattr::store::{MySqlStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::Row as _;
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::store::{Level, MySqlStore, Store};
+use lockattr::store::custom::Store;
+use lockattr::store::{Level, MySqlStore};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::time::timeout;
 

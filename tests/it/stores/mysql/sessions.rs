@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use lockattr::lease::{Acquired, Lease, Released, Renewed};
-use lockattr::store::{MySqlStore, Store};
+use lockattr::store::MySqlStore;
+use lockattr::store::custom::{Acquired, Lease, Released, Renewed, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{MySqlStore, Store};
+use lockattr::store::MySqlStore;
+use lockattr::store::custom::Store;
 
 use super::server::Server;
 use crate::servers::proxy::with_latency;

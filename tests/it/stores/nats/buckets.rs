@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner, Released};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Level, NatsOptions, NatsStore, Store};
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Owner, Released, Store};
+use lockattr::store::{Level, NatsOptions, NatsStore};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::{connect, start, stream_info};

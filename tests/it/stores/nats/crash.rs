@@ -1,7 +1,7 @@
 //! A server that crashes can bring back the message before a purged one, which for a released key is its grant.
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{NatsStore, Store as _};
+use lockattr::store::NatsStore;
+use lockattr::store::custom::{ListRequest, Store as _};
 use lockattr::{LockError, Locker, distributed_lock};
 
 use super::clock::ShiftedServer;

@@ -4,7 +4,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
 use futures_util::future::join_all;
-use lockattr::store::{NatsOptions, NatsStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{NatsOptions, NatsStore};
 
 use super::{connect, start, stream_info};
 use crate::servers::Server;

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, RecordState};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{NatsStore, Store};
+use lockattr::lease::RecordState;
+use lockattr::store::NatsStore;
+use lockattr::store::custom::{Acquired, ListRequest, Store};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::TcpStream;
@@ -282,6 +282,6 @@ async fn a_leader_that_is_cut_off_answers_reads_but_grants_nothing() {
     ));
     assert!(matches!(
         eventually(async || majority.renew(&granted).await).await,
-        lockattr::lease::Renewed::Renewed { .. }
+        lockattr::store::custom::Renewed::Renewed { .. }
     ));
 }

@@ -1,6 +1,6 @@
 //! A leaf node with its own JetStream, whose hub has the bucket.
 
-use lockattr::lease::Acquired;
+use lockattr::store::custom::Acquired;
 use lockattr::store::{NatsStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{NatsOptions, NatsStore, Store};
+use lockattr::store::custom::{ListRequest, Store};
+use lockattr::store::{NatsOptions, NatsStore};
 use lockattr::{LockError, Locker, distributed_lock};
 use lockattr_runtime::store::StoreExt as _;
 

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 
 use data_encoding::BASE64URL_NOPAD;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{NatsStore, Store};
+use lockattr::store::NatsStore;
+use lockattr::store::custom::{ListRequest, Store};
 use lockattr_runtime::store::StoreExt as _;
 use nkeys::KeyPair;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use lockattr::Locker;
 use lockattr::lease::RecordState;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{NatsStore, Store, StoreError, Wake};
+use lockattr::store::custom::{ListRequest, Store, Wake};
+use lockattr::store::{NatsStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::{connect, documented_permissions, server_for};

@@ -1,7 +1,8 @@
 //! A replicated bucket on servers whose replicas can diverge.
 
 use lockattr::Locker;
-use lockattr::store::{Level, NatsStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{Level, NatsStore};
 
 use super::stream_info;
 use crate::servers::nats::{NatsCluster, request};

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use lockattr::Locker;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, Store, StoreError};
+use lockattr::store::custom::{ListRequest, Store};
+use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Executor as _, Row as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

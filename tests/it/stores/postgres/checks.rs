@@ -3,7 +3,8 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use lockattr::store::{Finding, Level, PostgresStore, Store as _, StoreError};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{Finding, Level, PostgresStore, StoreError};
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use lockattr::lease::RecordState;
-use lockattr::store::{Level, PostgresStore, Store as _};
+use lockattr::store::custom::Store as _;
+use lockattr::store::{Level, PostgresStore};
 use lockattr::{Guard, Locker};
 use sqlx::Row as _;
 use tokio::task::JoinSet;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Owner, RecordState, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{PostgresStore, Store, Wake};
+use lockattr::lease::RecordState;
+use lockattr::store::PostgresStore;
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Owner, Released, Renewed, Store, Wake};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Connection as _, Executor as _, Row as _};
 

@@ -1,7 +1,7 @@
 //! What managed PostgreSQL services do: several hosts, and restricted system catalogs.
 
-use lockattr::lease::{Acquired, Renewed};
-use lockattr::store::{Level, PostgresStore, Store, StoreError};
+use lockattr::store::custom::{Acquired, Renewed, Store};
+use lockattr::store::{Level, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;

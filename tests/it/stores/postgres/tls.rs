@@ -5,7 +5,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{PostgresStore, Store};
+use lockattr::store::PostgresStore;
+use lockattr::store::custom::Store;
 
 use super::server::Server;
 use crate::servers::proxy::with_latency;

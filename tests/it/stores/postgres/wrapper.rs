@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Record, Released, Renewed};
-use lockattr::store::custom::{AcquireRequest, ReleaseRequest, StoreInfo};
-use lockattr::store::{Audit, Feature, PostgresStore, Store, StoreError, WaitlistRequest, WaitlistStatus};
+use lockattr::lease::Record;
+use lockattr::store::custom::{
+    AcquireRequest, Acquired, Feature, Lease, ReleaseRequest, Released, Renewed, Store, StoreInfo,
+    WaitlistRequest, WaitlistStatus,
+};
+use lockattr::store::{Audit, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server;

@@ -4,9 +4,9 @@ use std::fmt::Debug;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Released, Waiting};
-use lockattr::store::{RedisStore, Store, Wake, run_in_background};
-use lockattr::{Locker, Moment};
+use lockattr::Locker;
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Acquired, Lease, Moment, Released, Store, Waiting, Wake, run_in_background};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;

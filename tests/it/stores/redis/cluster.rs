@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Released};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Feature, RedisStore, Store, Wake};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Acquired, Feature, ListRequest, Released, Store, Wake};
 use lockattr::{LockBuilder, Locker};
 use lockattr_runtime::store::StoreExt as _;
 

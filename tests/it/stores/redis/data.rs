@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, FencingToken, Holder, Lease, Mode, Owner, RecordState, Waiting};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{RedisStore, Store, Watch};
-use lockattr::{Locker, Moment};
+use lockattr::lease::{Holder, Mode, RecordState};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Moment, Owner, Store, Waiting, Watch};
+use lockattr::{FencingToken, Locker};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
@@ -209,7 +209,7 @@ async fn foreign_keys_are_not_acquired_listed_or_removed() {
     assert!(!store.acquire_many(&many).await.unwrap_err().is_unknown());
     for key in ["hash", "empty", "free"] {
         assert_eq!(store.inspect(key).await.unwrap(), None, "{key}");
-        assert!(matches!(store.renew(&lease(key)).await, Ok(lockattr::lease::Renewed::Lost)));
+        assert!(matches!(store.renew(&lease(key)).await, Ok(lockattr::store::custom::Renewed::Lost)));
         store.release_one(&lease(key), None).await.unwrap();
         store.force_release(key, FencingToken::new(1)).await.unwrap();
     }
@@ -298,7 +298,7 @@ async fn a_backward_clock_step_blocks_a_key_for_at_most_one_ttl() {
         other => panic!("{other:?}"),
     }
     match store.renew(&held).await.unwrap() {
-        lockattr::lease::Renewed::Renewed { remaining } => assert!(remaining <= TTL, "{remaining:?}"),
+        lockattr::store::custom::Renewed::Renewed { remaining } => assert!(remaining <= TTL, "{remaining:?}"),
         other => panic!("{other:?}"),
     }
 

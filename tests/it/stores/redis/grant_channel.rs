@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lockattr::Moment;
-use lockattr::lease::{Acquired, Waiting};
-use lockattr::store::{RedisStore, Store, Wake};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Acquired, Moment, Store, Waiting, Wake};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -1,7 +1,7 @@
 //! Imitations of hosted services and proxies.
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Feature, RedisStore, Store};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Feature, ListRequest, Store};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

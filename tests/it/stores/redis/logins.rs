@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::lease::Acquired;
-use lockattr::store::{Credentials, QuorumOptions, RedisOptions, Store};
+use lockattr::store::custom::{Acquired, Store};
+use lockattr::store::{Credentials, QuorumOptions, RedisOptions};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;

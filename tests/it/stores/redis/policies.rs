@@ -1,9 +1,9 @@
 //! Redis servers whose eviction policy changes, or that reject some commands.
 
 use lockattr::Locker;
-use lockattr::lease::{Mode, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Level, Store};
+use lockattr::lease::Mode;
+use lockattr::store::Level;
+use lockattr::store::custom::{ListRequest, Released, Renewed, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::{Server, lease};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{Feature, RedisStore, Store as _};
+use lockattr::store::RedisStore;
+use lockattr::store::custom::{Feature, Store as _};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -83,7 +83,8 @@ async fn a_configured_retention_applies_to_plain_locks() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn only_a_store_with_jobs_sweeps_and_only_their_prefix() {
-    use lockattr::store::{RedisStore, Store as _};
+    use lockattr::store::RedisStore;
+    use lockattr::store::custom::Store as _;
 
     use crate::servers::{self, clock::Clocked, redis::Redis};
 

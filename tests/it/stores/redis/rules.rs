@@ -19,10 +19,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use lockattr::Moment;
-use lockattr::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState, Released, Turn, Waiting};
-use lockattr::store::custom::TakenReason;
-use lockattr::store::{MemoryStore, RedisStore, Store, Wake, Watch};
+use lockattr::FencingToken;
+use lockattr::lease::{Holder, RecordState};
+use lockattr::store::custom::{
+    Acquired, Lease, Moment, Owner, Released, Store, TakenReason, Turn, Waiting, Wake, Watch,
+};
+use lockattr::store::{MemoryStore, RedisStore};
 use lockattr_runtime::store::StoreExt as _;
 use uuid::Uuid;
 

@@ -3,8 +3,7 @@
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Released, Renewed};
-use lockattr::store::Store;
+use lockattr::store::custom::{Acquired, Released, Renewed, Store};
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::runtime::{Builder, Runtime};

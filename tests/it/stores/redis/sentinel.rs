@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::redis::Client;
-use lockattr::store::{Level, RedisOptions, RedisStore, Store};
+use lockattr::store::custom::{Acquired, Released, Renewed, Store};
+use lockattr::store::{Level, RedisOptions, RedisStore};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::{self, Server, lease};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use lockattr::lease::Lease;
+use lockattr::store::custom::Lease;
 use lockattr::store::{Quorum, QuorumOptions, RedisStore};
 
 use super::access::MIN_PERMISSIONS;

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use lockattr::store::{S3Store, Store as _};
+use lockattr::store::S3Store;
+use lockattr::store::custom::Store as _;
 use lockattr::{Locker, Wait};
 
 use super::gateway::{Gateway, response};

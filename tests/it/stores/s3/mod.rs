@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::{S3Store, Store};
+use lockattr::store::S3Store;
+use lockattr::store::custom::Store;
 use lockattr_runtime::store::StoreExt as _;
 
 use super::common::{lease, must_acquire};

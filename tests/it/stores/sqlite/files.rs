@@ -6,9 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lockattr::lease::{Acquired, Lease, Owner, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{SqliteOptions, SqliteStore, Store};
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Owner, Renewed, Store};
+use lockattr::store::{SqliteOptions, SqliteStore};
 use lockattr::{LockError, Locker};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lockattr::Moment;
-use lockattr::lease::{Acquired, FencingToken, Lease, Mode, Owner, RecordState, Released, Renewed};
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Level, SqliteOptions, SqliteStore, Store};
+use lockattr::FencingToken;
+use lockattr::lease::{Mode, RecordState};
+use lockattr::store::custom::{Acquired, Lease, ListRequest, Moment, Owner, Released, Renewed, Store};
+use lockattr::store::{Level, SqliteOptions, SqliteStore};
 use lockattr_runtime::store::StoreExt as _;
 use tempfile::TempDir;
 

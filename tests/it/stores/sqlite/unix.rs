@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use lockattr::lease::{Released, Renewed};
-use lockattr::store::{SqliteStore, Store, Wake};
+use lockattr::store::SqliteStore;
+use lockattr::store::custom::{Released, Renewed, Store, Wake};
 use lockattr_runtime::store::StoreExt as _;
 use tempfile::TempDir;
 

@@ -1,7 +1,7 @@
 //! ACLs, connection limits and latency.
 
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Store as _, ZooKeeperStore};
+use lockattr::store::ZooKeeperStore;
+use lockattr::store::custom::{ListRequest, Store as _};
 use lockattr::zookeeper_client::{Acls, Client, CreateMode};
 
 use super::{ANN_DIGEST, shared_url, store};

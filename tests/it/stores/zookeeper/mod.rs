@@ -7,8 +7,9 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Lease, Mode, Owner, RecordState, Released, Renewed};
-use lockattr::store::{Cells as _, Level, Store, ZooKeeperOptions, ZooKeeperStore};
+use lockattr::lease::{Mode, RecordState};
+use lockattr::store::custom::{Acquired, Cells as _, Lease, Owner, Released, Renewed, Store};
+use lockattr::store::{Level, ZooKeeperOptions, ZooKeeperStore};
 use lockattr::zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Permission};
 use lockattr_runtime::store::StoreExt as _;
 

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Owner, Renewed};
-use lockattr::store::{Store, ZooKeeperOptions, ZooKeeperStore};
+use lockattr::store::custom::{Lease, Owner, Renewed, Store};
+use lockattr::store::{ZooKeeperOptions, ZooKeeperStore};
 use lockattr::zookeeper_client::Client;
 
 use crate::servers::Server;

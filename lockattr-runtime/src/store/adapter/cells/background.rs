@@ -10,7 +10,8 @@ use crate::rt::keeper::Keeper;
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
-/// use lockattr::store::{StoreError, run_in_background};
+/// use lockattr::store::custom::run_in_background;
+/// use lockattr::store::StoreError;
 /// # struct Client;
 /// # impl Client { async fn connect(_: &str) -> std::io::Result<Self> { Ok(Self) } }
 ///

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use futures_util::future::try_join_all;
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Released, Renewed};
-use lockattr::store::{PostgresOptions, PostgresStore, Store as _, StoreError};
+use lockattr::store::custom::{Acquired, Released, Renewed, Store as _};
+use lockattr::store::{PostgresOptions, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{Connection as _, Executor as _, PgConnection, Row as _};

@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use lockattr::lease::{Lease, Mode};
+use lockattr::lease::Mode;
+use lockattr::store::custom::Lease;
 
 use crate::stores::common::owner_with_version;
 use crate::stores::redis::server::lease;

@@ -8,8 +8,8 @@ mod cases;
 mod proxy;
 mod rig;
 
-use lockattr::lease::{Acquired, Mode, Released, Renewed};
-use lockattr::store::Store;
+use lockattr::lease::Mode;
+use lockattr::store::custom::{Acquired, Released, Renewed, Store};
 use lockattr_runtime::store::StoreExt as _;
 
 use self::cases::{Case, HOUR};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use lockattr::Moment;
-use lockattr::lease::{Acquired, Record, RecordState, Released, Renewed, Waiting};
-use lockattr::store::{RedisStore, Store, StoreError, Wake, Watch};
+use lockattr::lease::{Record, RecordState};
+use lockattr::store::custom::{Acquired, Moment, Released, Renewed, Store, Waiting, Wake, Watch};
+use lockattr::store::{RedisStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::cases::{Case, Request};

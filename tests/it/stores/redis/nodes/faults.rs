@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::pin::pin;
 use std::task::Poll;
 
-use lockattr::lease::FencingToken;
+use lockattr::FencingToken;
 use lockattr::store::StoreError;
 use lockattr::store::custom::ListRequest;
 use lockattr_runtime::store::StoreExt as _;

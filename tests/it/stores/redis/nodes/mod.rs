@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::lease::{Acquired, Released, Renewed};
 use lockattr::redis::Client;
-use lockattr::store::custom::ListRequest;
-use lockattr::store::{Feature, Level, RedisOptions, RedisStore, Store, Wake};
+use lockattr::store::custom::{Acquired, Feature, ListRequest, Released, Renewed, Store, Wake};
+use lockattr::store::{Level, RedisOptions, RedisStore};
 use lockattr_runtime::store::StoreExt as _;
 use tokio::task::JoinSet;
 
