@@ -10,7 +10,7 @@ use super::*;
 use crate::error::Locked;
 use crate::lease::{Holder, Owner};
 use crate::options::LockOptions;
-use crate::store::{Fault, Store as _, StoreExt as _, Verb};
+use crate::store::{Fault, StoreExt as _, Verb};
 
 pub(super) const TEMPLATE: &str = "user:{email}";
 const KEY: &str = "user:ann@example.org";

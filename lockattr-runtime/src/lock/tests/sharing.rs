@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use super::*;
 use crate::lease::{Holder, Mode, Owner};
-use crate::store::{Fault, FaultStore, Quorum, Store as _, StoreExt as _, Verb};
+use crate::store::{Fault, FaultStore, Quorum, StoreExt as _, Verb};
 
 #[tokio::test(start_paused = true)]
 async fn local_readers_acquire_without_waiting() {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::journal::Journal;
 use crate::lease::Owner;
-use crate::store::{Store, StoreExt as _};
+use crate::store::StoreExt as _;
 
 /// A store and a takeover directory, which is removed on drop.
 struct Machine {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use lockattr::store::custom::{Acquired, Lease, Owner, Store};
+use lockattr::store::custom::{Acquired, Lease, Owner};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::{open_store, server};

@@ -2,7 +2,6 @@
 
 use lockattr::Locker;
 use lockattr::store::MongoDbStore;
-use lockattr::store::custom::Store as _;
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::Client;
 use mongodb::bson::doc;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::custom::{Acquired, Store};
+use lockattr::store::custom::Acquired;
 use lockattr::store::{Credentials, QuorumOptions, RedisOptions};
 use lockattr_runtime::store::StoreExt as _;
 

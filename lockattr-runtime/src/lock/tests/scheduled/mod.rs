@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use super::log::Log;
 use super::*;
-use crate::store::{AcquireRequest, Fault, FaultStore, StoreExt as _, Verb};
+use crate::store::{AcquireRequest, Fault, FaultStore, Verb};
 use crate::{LockBuilder, OnCancel, Schedule, ScheduledRun};
 
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -2,7 +2,6 @@
 
 use super::lease as another;
 use super::*;
-use crate::store::StoreExt as _;
 
 #[tokio::test(start_paused = true)]
 async fn all_operations_survive_any_fault_of_a_minority() {

@@ -4,7 +4,6 @@ use std::pin::pin;
 
 use super::*;
 use crate::lease::TakenReason;
-use crate::store::StoreExt as _;
 
 #[tokio::test(start_paused = true)]
 async fn all_nodes_hold_the_lease_with_one_token_until_it_is_released() {
