@@ -20,6 +20,7 @@ pub(crate) enum SslMode {
 pub(super) struct TlsParameters {
     files: TlsUrlSettings,
     mode: Option<SslMode>,
+    has_switch: bool,
     /// The name of a parameter such as `ssl=true`, which enables TLS without choosing a mode.
     enabling_parameter: Option<String>,
     /// The strictest TLS mode that any parameter requires, and the name of that parameter.
@@ -34,11 +35,15 @@ pub(super) struct TlsParameters {
     requires_channel_binding: Option<bool>,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(crate) struct TlsConfig {
     /// The TLS mode, or `None` for the driver's default.
     pub(crate) mode: Option<SslMode>,
     /// Whether the URL has an `sslmode` parameter, as opposed to other parameters that imply a mode.
     pub(crate) is_mode_explicit: bool,
+    /// Whether the URL turns TLS on or off with a parameter such as `useSSL`.
+    #[cfg_attr(not(feature = "mysql"), expect(dead_code))]
+    pub(crate) has_switch: bool,
     pub(crate) files: TlsUrlSettings,
     /// Whether the URL explicitly disables certificate verification.
     pub(crate) skips_verification: bool,
@@ -95,11 +100,14 @@ impl TlsParameters {
                     format!("`{name}=` takes `disable`, `prefer`, `require`, `verify-ca` or `verify-full`")
                 })?);
             }
-            ("ssl" | "tls" | "usessl" | "requiressl", _) => match self.parse_mode(value) {
-                Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
-                None if is_on() => self.enabling_parameter = Some(name.to_owned()),
-                _ => {}
-            },
+            ("ssl" | "tls" | "usessl" | "requiressl", _) => {
+                self.has_switch = true;
+                match self.parse_mode(value) {
+                    Some(mode) if mode >= SslMode::Require => self.raise_min_mode(mode, name),
+                    None if is_on() => self.enabling_parameter = Some(name.to_owned()),
+                    _ => {}
+                }
+            }
             ("channelbinding", _) => {
                 self.requires_channel_binding = Some(!matches!(value, "disable" | "prefer"));
             }
@@ -222,6 +230,7 @@ impl TlsParameters {
         Ok(TlsConfig {
             mode,
             is_mode_explicit: self.mode.is_some(),
+            has_switch: self.has_switch,
             files,
             skips_verification: opts_out,
             uses_system_ca,
