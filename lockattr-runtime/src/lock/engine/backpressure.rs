@@ -66,7 +66,7 @@ impl Backpressure {
                         "{OVERLOADED} or blocked, so the request was not sent; check the \
                          store, or limit how many tasks use locks at once"
                     ))
-                    .for_whole_acquire_many());
+                    .for_all_keys());
                 }
             }
 

@@ -20,7 +20,7 @@ impl Crowded {
     async fn race(&self) -> Result<(), StoreError> {
         sleep(TRY_TIME).await;
         if self.1.load(Ordering::Relaxed) {
-            Err(StoreError::lost_races(false).for_whole_acquire_many())
+            Err(StoreError::lost_races(false).for_all_keys())
         } else {
             Ok(())
         }

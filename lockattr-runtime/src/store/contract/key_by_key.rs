@@ -24,7 +24,7 @@ pub(crate) async fn acquire_one_by_one(
     leases: &[Lease],
 ) -> Result<Acquired, StoreError> {
     let first = leases.first().ok_or_else(|| key_count_error(leases))?;
-    let mut response = store.acquire_key(first).await.map_err(StoreError::for_whole_acquire_many)?;
+    let mut response = store.acquire_key(first).await.map_err(StoreError::for_all_keys)?;
     first.record_key_response();
 
     let mut index = 0;

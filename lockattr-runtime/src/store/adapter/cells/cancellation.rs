@@ -39,7 +39,7 @@ pub(super) async fn drop_if_abandoned<T>(
     } else if writes.is_any_applied.load(Ordering::Relaxed) {
         cancelled_error()
     } else {
-        cancelled_error().for_whole_acquire_many()
+        cancelled_error().for_all_keys()
     })
 }
 

@@ -131,7 +131,7 @@ impl RequestQueue {
                 return Ok(slot);
             };
             if deadline <= now {
-                return Err(overloaded_error().with_retry_after(Duration::ZERO).for_whole_acquire_many());
+                return Err(overloaded_error().with_retry_after(Duration::ZERO).for_all_keys());
             }
             self.env.start_executor().map_err(StoreError::refused)?;
             wait_for_either(self.env.sleep_until(check_at.min(deadline)), pin!(notify.notified())).await;
