@@ -156,16 +156,25 @@ impl Acquired {
         self
     }
 
-    /// Combines this response with that for the request's next key, into a grant of all or the first rejection.
+    /// Combines this response with that for the request's next keys, into a grant of all or the first rejection.
     #[must_use]
     pub fn and(mut self, next: Self) -> Self {
         let Self::Granted { later_tokens, remaining, expired_holder, hints, .. } = &mut self else {
             return self;
         };
-        let Self::Granted { token, remaining: left, expired_holder: expired, hints: more, .. } = next else {
-            return next.with_index(later_tokens.len() + 1);
+        let Self::Granted {
+            token,
+            later_tokens: rest,
+            remaining: left,
+            expired_holder: expired,
+            hints: more,
+        } = next
+        else {
+            let (Self::Taken { index, .. } | Self::OtherMode { index, .. }) = next else { return next };
+            return next.with_index(later_tokens.len() + 1 + index);
         };
         later_tokens.push(token);
+        later_tokens.extend(rest);
         *remaining = left.min(*remaining);
         *expired_holder = expired_holder.take().or(expired);
         hints.0 = hints.0.take().or(more.0);
@@ -192,5 +201,21 @@ impl Acquired {
             set(hints.0.get_or_insert_default());
         }
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_combine_in_any_grouping() {
+        let [a, b, c] = [3, 1, 2].map(|n| Acquired::granted(FencingToken::new(n), Duration::from_secs(n)));
+        let taken = Acquired::taken(Duration::ZERO, None, TakenReason::Busy);
+        for last in [c.clone(), taken.clone(), Acquired::Spent] {
+            assert_eq!(a.clone().and(b.clone().and(last.clone())), a.clone().and(b.clone()).and(last));
+        }
+        assert_eq!(a.clone().and(b.clone()).and(taken.clone()), taken.with_index(2));
+        assert_eq!(a.and(b).and(c).tokens(), [3, 1, 2].map(FencingToken::new));
     }
 }
