@@ -9,7 +9,7 @@ use crate::lease::DEFAULT_RETENTION;
 ///
 /// ```
 /// # extern crate lockattr_runtime as lockattr;
-/// let mut info = lockattr::store::StoreInfo::new("consul");
+/// let mut info = lockattr::store::custom::StoreInfo::new("consul");
 /// info.default_prefix = "lockattr/";
 /// ```
 #[derive(Clone, Debug)]

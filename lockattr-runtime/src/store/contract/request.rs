@@ -103,7 +103,7 @@ fn only(leases: &[Lease]) -> Result<&Lease, StoreError> {
 pub(crate) fn key_count_error(leases: &[Lease]) -> StoreError {
     let count = leases.len();
     StoreError::refused(format!(
-        "the store cannot handle a request with {count} keys; see `Feature::ManyKeys`"
+        "the store or its wrapper cannot handle a request with {count} keys; see `Feature::ManyKeys`"
     ))
     .not_retryable()
 }
