@@ -97,3 +97,20 @@ async fn a_duplicate_with_a_short_window_or_wait_stays_fast() {
         assert!(cost.delay < SECOND / 10, "{window:?}: {:?}", cost.delay);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_job_behind_another_waiter_learns_from_the_waitlist_that_it_is_done() {
+    let store = Polled(FaultStore::new(store()));
+    let [first, plain, second] =
+        [0, 1, 2].map(|seed| Locker::simulated(store.clone(), &SimMachine::new(seed)));
+    let run = tokio::spawn(first.lock("k").min_hold(7 * SECOND).run(async |_| sleep(3 * SECOND).await));
+    sleep(SECOND / 2).await;
+    let waiter = tokio::spawn(plain.lock("k").wait(MINUTE).run(async |_| ()));
+    sleep(SECOND).await;
+
+    let job = second.lock("k").min_hold(7 * SECOND).wait(MINUTE).stop_if_done(true);
+    let error = job.run(async |_| ()).await.expect_err("the job has just run");
+    assert!(error.is_done(), "{error}");
+    run.await.unwrap().unwrap();
+    waiter.await.unwrap().unwrap();
+}

@@ -1,7 +1,7 @@
 //! The policy's decisions, in milliseconds after a caller's arrival.
 
 use super::*;
-use crate::lease::Waiting;
+use crate::lease::{Acquired, TakenReason, Waiting};
 use crate::store::contract::waitlist::WaiterId;
 
 const ZERO: Duration = Duration::ZERO;
@@ -31,7 +31,7 @@ fn params(wait: u32) -> WaitParams {
 }
 
 fn held(age: u32) -> KeyState {
-    KeyState::Taken { age: MS * age, remaining: MS * 60_000, holder: None }
+    KeyState::Taken { age: MS * age, rejection: Acquired::taken(MS * 60_000, None, TakenReason::Busy) }
 }
 
 fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> Standing {
