@@ -171,7 +171,11 @@ impl Acquired {
         } = next
         else {
             let (Self::Taken { index, .. } | Self::OtherMode { index, .. }) = next else { return next };
-            return next.with_index(later_tokens.len() + 1 + index);
+            let rejection = next.with_index(later_tokens.len() + 1 + index);
+            return match self.hints().other_permits {
+                Some(count) => rejection.with_hint(|hints| hints.other_permits = Some(count)),
+                None => rejection,
+            };
         };
         later_tokens.push(token);
         later_tokens.extend(rest);
@@ -215,6 +219,8 @@ mod tests {
         for last in [c.clone(), taken.clone(), Acquired::Spent] {
             assert_eq!(a.clone().and(b.clone().and(last.clone())), a.clone().and(b.clone()).and(last));
         }
+        let warns = a.clone().with_hint(|hints| hints.other_permits = Some(NonZeroU32::MIN));
+        assert_eq!(warns.and(taken.clone()).hints().other_permits, Some(NonZeroU32::MIN));
         assert_eq!(a.clone().and(b.clone()).and(taken.clone()), taken.with_index(2));
         assert_eq!(a.and(b).and(c).tokens(), [3, 1, 2].map(FencingToken::new));
     }

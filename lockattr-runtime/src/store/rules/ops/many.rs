@@ -22,10 +22,14 @@ pub(crate) fn acquire_many(
     }
 
     let mut trial = records.to_vec();
-    let responses = leases.iter().zip(&mut trial).map(|(lease, record)| step(record, Acquire(lease), at));
-    let responses: Vec<_> = responses.collect::<Result<_, _>>()?;
-    let response = responses.into_iter().map(|(response, _)| response).reduce(Acquired::and);
-    let response = response.ok_or_else(|| StoreError::refused("the request has no keys").not_retryable())?;
+    let mut steps = leases.iter().zip(&mut trial).map(|(lease, record)| step(record, Acquire(lease), at));
+    let first = steps.next().ok_or_else(|| StoreError::refused("the request has no keys").not_retryable())?;
+    let mut response = first?.0;
+    while matches!(response, Acquired::Granted { .. })
+        && let Some(next) = steps.next()
+    {
+        response = response.and(next?.0);
+    }
     if matches!(response, Acquired::Granted { .. }) {
         records.clone_from_slice(&trial);
         return Ok((response, Vec::new()));
