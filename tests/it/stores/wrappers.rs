@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use lockattr::Locker;
 use lockattr::store::custom::{
     AcquireRequest, Acquired, Cell, CellStore, Cells, Change, Lease, Owner, Renewed, Store, run_in_background,
 };
 use lockattr::store::{Audit, Level, MemoryStore, StoreError};
-use lockattr::{LockError, Locker};
 
 #[derive(Clone, Default)]
 struct Bucket {
@@ -134,10 +134,11 @@ async fn a_wrapper_that_spawns_keeps_the_deadline() {
     let mut occupant = Box::pin(inner.acquire(&first));
     assert!((&mut occupant).now_or_never().is_none());
 
-    // Without the deadline, the store would keep the request queued, and the locker would have to assume a grant.
-    let locker = Locker::new(Spawning { inner: inner.clone(), uses_keeper: true });
-    let error = locker.lock("second").acquire().await.unwrap_err();
-    assert!(matches!(&error, LockError::Store { source, .. } if !source.is_unknown()), "{error:?}");
+    // Without the deadline, the store would keep this request until it sends it, and never respond.
+    let mut second = AcquireRequest::new([Lease::new("second", Owner::random(), Duration::from_secs(3600))]);
+    second.queue_timeout = Some(Duration::ZERO);
+    let error = Spawning { inner: inner.clone(), uses_keeper: true }.acquire(&second).await.unwrap_err();
+    assert!(!error.is_unknown(), "{error:?}");
 }
 
 /// Claims to take several keys, but passes on only the first.

@@ -41,15 +41,15 @@ impl Backpressure {
     }
 
     /// While backpressure is enabled, delays a request until the concurrency limit has room for it. If that takes more
-    /// than half of `timeout`, the request fails without being sent. `send` gets the delay.
+    /// than half of `timeout`, the request fails without being sent. `start` gets the delay.
     pub(crate) fn limit_request<'a, T: 'a>(
         &'a self,
         env: &'a Env,
         timeout: Duration,
-        send: impl FnOnce(Duration) -> StoreFuture<'a, T> + Send + 'a,
+        start: impl FnOnce(Duration) -> StoreFuture<'a, T> + Send + 'a,
     ) -> StoreFuture<'a, T> {
         if !self.is_enabled(env) {
-            return send(Duration::ZERO);
+            return start(Duration::ZERO);
         }
 
         Box::pin(async move {
@@ -71,7 +71,7 @@ impl Backpressure {
             }
 
             let sent = env.now();
-            send(sent.since(arrived))
+            start(sent.since(arrived))
                 .await
                 .inspect(|_| slot.extend_timeout_for_base_latency().record_success(sent, env.now()))
         })
