@@ -11,9 +11,9 @@ use crate::store::contract::erased::ErasedStore;
 
 type AttemptFuture = BoxFuture<'static, Result<Acquired, StoreError>>;
 
-/// The attempt that the store has received and not yet responded to, if any.
+/// The attempt that the store has received and not yet responded to, if any. Boxed to keep each waiting future small.
 #[derive(Default)]
-pub(crate) struct InFlightAttempt(Option<(AttemptFuture, Abandonment)>);
+pub(crate) struct InFlightAttempt(Option<Box<(AttemptFuture, Abandonment)>>);
 
 impl InFlightAttempt {
     /// Makes one attempt. If the returned future is dropped, the attempt stays in `self`.
@@ -24,7 +24,7 @@ impl InFlightAttempt {
     ) -> Result<Acquired, StoreError> {
         let (store, abandonment) = (Arc::clone(store), request.abandonment.clone());
         let attempt = Box::pin(async move { store.acquire(request).await });
-        let response = self.0.insert((attempt, abandonment)).0.as_mut().await;
+        let response = self.0.insert(Box::new((attempt, abandonment))).0.as_mut().await;
         self.0 = None;
         response
     }
@@ -36,7 +36,7 @@ impl InFlightAttempt {
     /// Tells the store that the caller is gone, and removes the attempt's future. Dropping that cancels the attempt, whose
     /// outcome then stays unknown.
     pub(crate) fn abandon(&mut self) -> Option<AttemptFuture> {
-        let (attempt, abandonment) = self.0.take()?;
+        let (attempt, abandonment) = *self.0.take()?;
         abandonment.abandon(false);
         Some(attempt)
     }
