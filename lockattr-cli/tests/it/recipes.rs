@@ -232,9 +232,13 @@ fn the_cronjobs_retry_repeats_a_failed_run() {
 }
 
 #[test]
-fn the_old_line_and_its_equivalent_share_their_runs() {
-    let [old, new]: [String; 2] = crontab("upgrading-older.md").try_into().unwrap();
-    for (first, second) in [(&old, &new), (&new, &old)] {
+fn a_job_and_its_equivalent_run_share_their_runs() {
+    let options = "--time-zone UTC --rerun-failed -w 2h --max-hold 1h";
+    let run = format!(
+        "{BINARY} run -k report --once-per '30 2 * * *' {options} --skip-done --wait-for-children -- ./report.sh"
+    );
+    let job = format!("{BINARY} job report '30 2 * * *' {options} -- ./report.sh");
+    for (first, second) in [(&run, &job), (&job, &run)] {
         let user = operator();
         let call = |time: &str, line: &str| shell_at(&user, time, &format!("LOCKATTR_URL={URL} {line}"));
 
