@@ -226,7 +226,7 @@ impl Clients<'_, RedisStore> {
         let [own, _] = self.start_group("kept", Mode::Shared).await;
         let group = Lease::new("kept", group_owner(&own), HOUR);
         let keep = async {
-            assert_eq!(self.direct.release_one(&group, Some(HOUR)).await.unwrap(), Released::Released)
+            assert_eq!(self.direct.release_one(&group, Some(HOUR)).await.unwrap(), Released::Released);
         };
         assert_eq!(self.delay(Request::Renew, &own, keep).await, "Lost");
     }
