@@ -69,6 +69,8 @@ impl Redis {
         for word in command {
             write!(stream, "${}\r\n{word}\r\n", word.len())?;
         }
+        // Redis 8 flushes in the background, and does not count the command if its client has left by then.
+        stream.peek(&mut [0])?;
         stream.shutdown(Shutdown::Write)?;
         let mut reply = String::new();
         stream.read_to_string(&mut reply)?;
