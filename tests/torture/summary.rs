@@ -10,7 +10,7 @@ const TERMS: &str = "## The data
 - An **overlap** means that two callers considered one lock valid at once, or more callers than it has permits.
 - Each holder writes to two registers. One checks fencing tokens, and a **stale write** reaches it after a later
   holder's. The other checks nothing, so such a write causes a **lost update**.
-- An **orphan** is a lease that stays in the store after its call has ended.
+- An **orphan** is a lease that stays in the store after its call has ended, or after a cancelled call has settled.
 - A **takeover** lasts from a holder's death until the next grant of its key.
 - A **stop after a pause** lasts from the moment a process resumes until it cancels the body whose lock has expired.
 
