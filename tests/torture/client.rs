@@ -221,8 +221,9 @@ impl Worker {
             Nemesis::Busy if random.percent(10) => random.fraction_of(ttl, 150..250),
             // Hold the lock across a restart of the server, and until other clients retry.
             Nemesis::ServerForgets if random.percent(30) => random.fraction_of(ttl, 20..60),
-            // Outlast the operator's requests between listing a lease and releasing it, also on a slow store.
-            Nemesis::Force if random.percent(30) => random.fraction_of(ttl, 20..60),
+            // Outlast the operator's requests between listing a lease and releasing it, also on a slow store. A
+            // thread that is blocked for so long would miss the grant of its other task.
+            Nemesis::Force if random.percent(60) && !blocking => random.fraction_of(ttl, 40..120),
             // Hold the lock for longer than a grace period.
             Nemesis::DataLoss if random.percent(10) && !blocking => random.fraction_of(ttl, 5..25),
             Nemesis::DataLoss => random.micros(0..30_000),
