@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the applications in tests/consumers against real servers. Each is built with its `rust-version`, and with
-# lockattr's dependencies at the lowest versions that Cargo.toml allows. The exception is `year-old`, which tests the
-# README's installation commands on an old lock file.
+# Runs the applications in tests/consumers against real servers. Each is built with lockattr's dependencies at the
+# lowest versions that Cargo.toml allows. The exception is `year-old`, which tests the README's installation commands on
+# an old lock file.
 #
 #   ci/consumers.sh minimal   only this application
 set -euo pipefail
@@ -26,7 +26,6 @@ pin() {
 
 add_to_year_old_project() {
     local original=$PWD/tests/consumers/year-old project=$CARGO_TARGET_DIR/year-old features tokio
-    use_oldest_rust "$original/Cargo.toml"
     cp Cargo.toml "$copy"
     git -C "$copy" init --quiet
     git -C "$copy" add --all
@@ -65,7 +64,6 @@ for name in "$@"; do (
         *) echo "there is no application named $name" && exit 2 ;;
     esac
     pin "$pinned" >"$copy/Cargo.toml"
-    use_oldest_rust "tests/consumers/$name/Cargo.toml"
     cd "$copy/tests/consumers/$name"
     cargo tree --package lockattr-runtime --package lockattr-macros --depth 1
     crates=$(cargo tree --prefix none --format '{p} {f}')

@@ -28,7 +28,7 @@ with_nextest() {
 }
 
 step "build tools" 600 build_tools
-pinned=1.95
+pinned=1.100
 # With the standard library's sources installed, errors quote them.
 if [[ $(rustc --version) != "rustc $pinned."* ]] || [ -d "$(rustc --print sysroot)/lib/rustlib/src" ]; then
     use_rust "$pinned"

@@ -10,6 +10,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=ci/tools.sh
 source ci/tools.sh
 
+# The newest that conda-forge has for other targets.
 rust=1.96
 toolchain=$servers/cross-rust-$rust
 
@@ -41,6 +42,11 @@ use_cross_toolchain() {
     export CARGO_TARGET_DIR PATH=$toolchain/bin:$PATH CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER=cc
     # Only `build-std` needs this, but changing it would rebuild the macros that both targets share.
     export RUSTC_BOOTSTRAP=1
+    # It is older than the workspace requires, and has what was stabilized since as unstable features.
+    cargo() { command cargo "$1" --ignore-rust-version "${@:2}"; }
+    export RUSTC_WORKSPACE_WRAPPER=$toolchain/with-features
+    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(result_option_map_or_default)"\n' >"$RUSTC_WORKSPACE_WRAPPER"
+    chmod +x "$RUSTC_WORKSPACE_WRAPPER"
 }
 
 # conda-forge has no standard library for MinGW. Cargo can build it, except for two startup objects.

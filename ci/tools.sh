@@ -106,9 +106,6 @@ use_rust() {
     rustc --version
 }
 
-# The same for the version that a manifest names as its `rust-version`.
-use_oldest_rust() { use_rust "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1")"; }
-
 # Prints what `tools` and `ci/server.sh` are going to install.
 say_what_is_missing() {
     local packages

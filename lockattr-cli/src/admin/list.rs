@@ -83,9 +83,8 @@ pub(super) fn format_lock_list(
     } else if records.is_empty() {
         // The message does not quote the prefix, which may be a URL with a password that the user passed by mistake.
         let which = if prefix.is_empty() { "" } else { " with that prefix" };
-        let or_recent = recent
-            .map(|time| format!(" or were used within {}", format_exact_duration(time)))
-            .unwrap_or_default();
+        let or_recent =
+            recent.map_or_default(|time| format!(" or were used within {}", format_exact_duration(time)));
         let hint = if prefix.contains(['*', '{']) {
             "\nA prefix is not a pattern: end it before any `*` or `{`."
         } else {

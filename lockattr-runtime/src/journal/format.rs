@@ -113,7 +113,7 @@ pub(super) fn decode_slot(block: &[u8]) -> Option<Lease> {
 /// Decodes what follows the header into each owner's leases, with the keys in byte order.
 pub(super) fn decode_slots(bytes: &[u8]) -> Vec<Arc<[Lease]>> {
     let mut owners = BTreeMap::<Owner, BTreeMap<Arc<str>, Lease>>::new();
-    for lease in bytes.chunks_exact(BLOCK_BYTES).filter_map(decode_slot) {
+    for lease in bytes.as_chunks::<BLOCK_BYTES>().0.iter().filter_map(|block| decode_slot(block)) {
         owners.entry(lease.owner).or_default().insert(Arc::clone(&lease.key), lease);
     }
     owners.into_values().map(|leases| leases.into_values().collect()).collect()

@@ -44,7 +44,7 @@ where
     M: Send + Sync + 'static,
 {
     let checker = model.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
-    let actions = checker.discovery(property).map(Path::into_actions).unwrap_or_default();
+    let actions = checker.discovery(property).map_or_default(Path::into_actions);
     assert!(!actions.is_empty(), "{name:?} has no counterexample to {property:?}");
     eprintln!("{name:?} violates {property:?} after {} states: {actions:#?}", checker.unique_state_count());
 }

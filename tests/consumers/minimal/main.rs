@@ -1,4 +1,4 @@
-//! A Redis application with the oldest compiler and the lowest version of every dependency.
+//! A Redis application with the lowest version of every dependency.
 
 #[path = "../workload.rs"]
 mod workload;

@@ -167,11 +167,17 @@ fn a_large_mapped_error_trips_no_lint() {
     fn busy(_: LockError) -> Response {
         Response([1; 256])
     }
-    #[distributed_lock(key = "errors-large", on_error = map(busy))]
-    async fn pay(nests: bool) -> Result<u8, Response> {
-        if nests { Box::pin(pay(false)).await } else { Ok(0) }
+    // Outside a trait's implementation, the signature itself would trip the lint.
+    trait Pay: Sized {
+        async fn pay(nests: bool) -> Result<u8, Self>;
     }
-    run(async { assert_eq!(pay(true).await.map_err(|Response(bytes)| bytes[0]), Err(1)) });
+    impl Pay for Response {
+        #[distributed_lock(key = "errors-large", on_error = map(busy))]
+        async fn pay(nests: bool) -> Result<u8, Response> {
+            if nests { Box::pin(Self::pay(false)).await } else { Ok(0) }
+        }
+    }
+    run(async { assert_eq!(Response::pay(true).await.map_err(|Response(bytes)| bytes[0]), Err(1)) });
 }
 
 #[test]

@@ -116,7 +116,7 @@ impl ServerMonitor for Link {
             let mut last = self.last_check.lock().unwrap();
             let changed_at = match *last {
                 Some(last) if last.restarts != restarts => self.machine.now(),
-                last => last.map(|last| last.changed_at).unwrap_or_default(),
+                last => last.map_or_default(|last| last.changed_at),
             };
             *last = Some(Check { restarts, grace_end, changed_at });
             Ok(grace_end - Instant::now())

@@ -37,8 +37,7 @@ impl History {
 
     /// Checks the release or handoff of the lease of `op`, which happens at `now`.
     pub(super) fn check_settled(&self, op: u64, now: Duration) {
-        let until =
-            self.with_call(op, |op| Some(op.settles_until).filter(|_| !op.machine_disrupted)).flatten();
+        let until = self.with_call(op, |op| (!op.machine_disrupted).then_some(op.settles_until)).flatten();
         match until {
             Some(until) if now < until => self.record_violation(Violation::ReleasedUnsettled, || {
                 format!("the lease of {op} ended {:?} early", until.saturating_sub(now))

@@ -78,7 +78,7 @@ fn store_error<S>(opened: Result<S, LockError>) -> LockError {
 }
 
 pub(super) fn error_cause(error: &StoreError) -> String {
-    error.source().map(ToString::to_string).unwrap_or_default()
+    error.source().map_or_default(ToString::to_string)
 }
 
 /// Retries `request` until it succeeds.

@@ -51,7 +51,6 @@ impl Directory {
         Ok(Cell::new(bytes.clone(), bytes).aged(age))
     }
 
-    #[allow(clippy::incompatible_msrv, reason = "the tests need sqlx, and so a newer compiler")]
     fn compare_and_swap(&self, key: &str, seen: &[u8], new: &[u8]) -> io::Result<bool> {
         let guard = File::create(self.0.join("guard"))?;
         // The file stays locked until `guard` is dropped.

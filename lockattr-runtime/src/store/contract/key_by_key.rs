@@ -99,7 +99,7 @@ struct Split<'a, S> {
 
 impl<S: Store> KeyByKey for Split<'_, S> {
     async fn acquire_key(&self, lease: &Lease) -> Result<Acquired, StoreError> {
-        let abandonment = self.acquisition.map(|request| request.abandonment.clone()).unwrap_or_default();
+        let abandonment = self.acquisition.map_or_default(|request| request.abandonment.clone());
         let (leases, queue_timeout) = ([lease.clone()].into(), self.queue_timeout);
         self.store.acquire(&AcquireRequest { leases, waiting: None, queue_timeout, abandonment }).await
     }

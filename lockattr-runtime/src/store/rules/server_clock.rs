@@ -22,9 +22,8 @@ impl ServerClock {
         let min = unix_micros(date) - unix_micros(received);
         let max = unix_micros(date) + MICROS_PER_SECOND - unix_micros(sent);
         // `clamp` would panic if `min > max`, which happens if the local clock was set back during the request.
-        let adjust = |offset: i64| Some(offset.min(max).max(min));
-        #[allow(deprecated, reason = "its successor, `try_update`, needs Rust 1.95")]
-        let _ = self.offset_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, adjust);
+        let adjust = |offset: i64| offset.min(max).max(min);
+        self.offset_micros.update(Ordering::Relaxed, Ordering::Relaxed, adjust);
     }
 
     /// The server's estimated time since 1970. It is not earlier than any `date` that was observed.

@@ -113,7 +113,7 @@ impl CredentialsProvider {
 
     /// Adds what `provider` knows about its credentials to the `reason` for which a server has rejected them.
     pub(crate) fn explain_rejection(provider: Option<&Self>, reason: String) -> String {
-        reason + &provider.map(|provider| provider.login_note.lock().clone()).unwrap_or_default()
+        reason + &provider.map_or_default(|provider| provider.login_note.lock().clone())
     }
 
     /// Whether the provider now names a user other than `denied`. A secrets manager revokes the permissions of a user

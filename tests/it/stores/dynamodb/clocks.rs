@@ -68,7 +68,8 @@ async fn a_grant_after_a_freeze_is_not_born_expired() {
         let (thawed, before) = (open(&gateway).await, lease(&key));
         must_acquire(&thawed, &before).await;
         gateway.play(move |request| {
-            Some(request.forward()).filter(|_| !loses_reply || request.action != "PutItem")
+            let reply = request.forward();
+            (!loses_reply || request.action != "PutItem").then_some(reply)
         });
         thawed.release_one(&before, None).await.unwrap();
 

@@ -153,7 +153,7 @@ impl Response {
     fn to_http(&self) -> String {
         let print =
             |date| format!("date: {}\r\n", DateTimePrinter::new().timestamp_to_rfc9110_string(date).unwrap());
-        let date = self.date.as_ref().map(print).unwrap_or_default();
+        let date = self.date.as_ref().map_or_default(print);
         let body = self.body.to_string();
         format!("HTTP/1.1 {} -\r\n{date}content-length: {}\r\n\r\n{body}", self.status, body.len())
     }

@@ -31,8 +31,7 @@ impl Cluster {
         let mut proxies: Vec<u16> = Vec::new();
         for port in ports {
             // The first member's proxy cuts every request. The others recognize its requests by its own URL in a header.
-            let mark =
-                proxies.first().map(|first| format!("http://127.0.0.1:{first}\r\n")).unwrap_or_default();
+            let mark = proxies.first().map_or_default(|first| format!("http://127.0.0.1:{first}\r\n"));
             let is_cut = is_cut.subscribe();
             let forward = |peer, member| forward_until_cut(peer, member, mark, is_cut);
             proxies.push(proxy::start((Ipv4Addr::LOCALHOST, port).into(), forward).await.unwrap().port());

@@ -104,7 +104,7 @@ fn describe_write(command: &Document) -> Option<(Write, String)> {
         _ => return None,
     };
     let concern = command.get_document("writeConcern").cloned().unwrap_or_default();
-    let field = |name| concern.get(name).map(ToString::to_string).unwrap_or_default();
+    let field = |name| concern.get(name).map_or_default(ToString::to_string);
     Some((write, format!("w: {}, j: {}", field("w"), field("j"))))
 }
 

@@ -18,7 +18,7 @@ use crate::stores::common::{lease, must_acquire};
 /// Starts a node, and returns it with its group port. Without a `peer`, it bootstraps the cluster.
 fn node(peer: Option<u16>, log_bin: bool) -> (Server, u16) {
     let [group, state, increments] = [(); 3].map(|()| free_port().unwrap());
-    let peer = peer.map(|port| format!("127.0.0.1:{port}")).unwrap_or_default();
+    let peer = peer.map_or_default(|port| format!("127.0.0.1:{port}"));
     let server = Server::start(&[
         if log_bin { "log-bin" } else { "skip-log-bin" },
         "binlog-format=ROW",

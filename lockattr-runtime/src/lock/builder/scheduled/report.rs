@@ -74,7 +74,7 @@ impl<'a> RunReport<'a> {
 
     async fn warn_of_overruns(&self) -> Infallible {
         if self.job.request.options.max_hold.is_some() {
-            return pending().await;
+            pending::<()>().await;
         }
         let mut calendar = Calendar::new(self.job.schedule.clone(), self.time);
         loop {

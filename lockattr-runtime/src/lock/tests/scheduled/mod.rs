@@ -198,8 +198,7 @@ impl crate::store::Store for Denying {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
-        #[allow(deprecated, reason = "its successor, `try_update`, needs Rust 1.95")]
-        match self.denials.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
+        match self.denials.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
             Ok(_) => Err(StoreError::refused("permission denied").lasting()),
             Err(_) => self.inner.acquire(request).await,
         }

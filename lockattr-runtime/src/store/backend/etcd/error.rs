@@ -102,7 +102,7 @@ fn unexplained_message(error: &Error) -> String {
         ),
         Error::GRpcStatus(status) => {
             let last = std::iter::successors(status.source(), |error| (**error).source()).last();
-            let cause = last.map(|cause| format!(": {cause}")).unwrap_or_default();
+            let cause = last.map_or_default(|cause| format!(": {cause}"));
             format!("{}{cause}", status.message())
         }
         Error::TransportError(error) => {

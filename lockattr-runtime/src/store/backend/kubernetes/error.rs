@@ -144,7 +144,7 @@ fn tls_error_message(
 pub(super) fn driver_error(error: &Error, entries: &ClusterAndUserDescriptions) -> StoreError {
     let ClusterAndUserDescriptions { cluster, user, .. } = entries;
     let causes = || std::iter::successors(Some(error as &dyn StdError), |&error| error.source());
-    let cause = causes().last().map(ToString::to_string).unwrap_or_default();
+    let cause = causes().last().map_or_default(ToString::to_string);
     let permanent = match error {
         _ if causes().any(<dyn StdError>::is::<AuthError>) => {
             return StoreError::refused(format!("{user}: `auth-provider` failed; run `kubectl` to see why"));

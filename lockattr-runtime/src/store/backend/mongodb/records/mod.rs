@@ -45,7 +45,7 @@ impl CasBackend for MongoDbStore {
             let created = self.find_and_modify(key, insert_if_absent_pipeline, ReturnDocument::After).await?;
             found = created.map(|document| LockDocument::decode(key, &document)).transpose()?;
         }
-        let (record, at) = found.map(|found| (found.record, found.server_time)).unwrap_or_default();
+        let (record, at) = found.map_or_default(|found| (found.record, found.server_time));
         Ok(Snapshot { record, version: (), at })
     }
 

@@ -305,9 +305,7 @@ impl ServerDiscovery for AnyClusterNodeDiscovery {
         configured: &'a ConnectionAddr,
     ) -> BoxFuture<'a, Result<Vec<ConnectionAddr>, ConnectError>> {
         let mut addresses = self.addresses.clone();
-        for (host, port) in
-            self.cluster.upgrade().map(|cluster| cluster.primary_addresses()).unwrap_or_default()
-        {
+        for (host, port) in self.cluster.upgrade().map_or_default(|cluster| cluster.primary_addresses()) {
             let node = with_host_and_port(configured, host.to_string(), port);
             if !addresses.contains(&node) {
                 addresses.push(node);
@@ -317,7 +315,7 @@ impl ServerDiscovery for AnyClusterNodeDiscovery {
     }
 
     fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
-        self.cluster.upgrade().map(|cluster| cluster.fallback_tls_hostnames(address)).unwrap_or_default()
+        self.cluster.upgrade().map_or_default(|cluster| cluster.fallback_tls_hostnames(address))
     }
 
     fn validate_new_connection<'a>(
@@ -354,7 +352,7 @@ impl ServerDiscovery for ClusterPrimaryDiscovery {
     }
 
     fn fallback_tls_hostnames(&self, address: &ConnectionAddr) -> Vec<String> {
-        self.0.upgrade().map(|cluster| cluster.fallback_tls_hostnames(address)).unwrap_or_default()
+        self.0.upgrade().map_or_default(|cluster| cluster.fallback_tls_hostnames(address))
     }
 
     fn is_failing_server_replaced<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
