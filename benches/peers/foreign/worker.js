@@ -64,7 +64,8 @@ async function takePart(lock, job, number, done, asked) {
 async function main() {
   const lock = libraries[name]();
   for (let cycle = 0; cycle < tried; cycle++) await (await lock(`tried-${process.pid}`))();
-  console.log(`ready ${require(`${name}/package.json`).version}`);
+  // By its path, since a package need not export its manifest.
+  console.log(`ready ${require(`${process.env.NODE_PATH}/${name}/package.json`).version}`);
   const lines = readline.createInterface({ input: process.stdin });
   const job = JSON.parse((await lines[Symbol.asyncIterator]().next()).value);
   const [done, asked] = [[], Array(job.tasks).fill(0n)];
