@@ -16,16 +16,18 @@ pub(crate) fn options() -> Options {
 
 /// Says what is wrong with a kubeconfig, and where. The parser's own messages quote the file, which contains secrets.
 pub(super) fn describe_error(error: &Error) -> String {
-    let line = error.location().map(|at| format!(" at line {}", at.line())).unwrap_or_default();
-    let is_too_deep = match error.without_snippet() {
-        Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => true,
-        // Inside an alias, the parser reports the cause only as text.
-        Error::AliasError { msg, .. } => msg.starts_with("budget breached: Depth"),
-        _ => false,
-    };
-    if is_too_deep {
+    let line = error.location().map_or_default(|at| format!(" at line {}", at.line()));
+    if is_too_deep(error) {
         format!("exceeds the limit of {MAX_DEPTH} levels of nesting{line}")
     } else {
         format!("is malformed{line}; check for a repeated or missing field, or run `kubectl config view`")
+    }
+}
+
+fn is_too_deep(error: &Error) -> bool {
+    match error.without_snippet() {
+        Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => true,
+        Error::AliasError { error, .. } => is_too_deep(error),
+        _ => false,
     }
 }
