@@ -96,7 +96,7 @@ impl Section {
                 told: next(),
             }
         };
-        Ok(bytes.chunks_exact(Self::SIZE).map(section).collect())
+        Ok(bytes.as_chunks::<{ Self::SIZE }>().0.iter().map(|bytes| section(bytes)).collect())
     }
 
     /// Writes a file for [`Section::read`].

@@ -130,7 +130,7 @@ pub(crate) fn table(workload: &Workload, measured: &Measured) -> String {
             let rivals = others().filter(|other| competes(row) && competes(other));
             let rivals: Vec<_> = rivals.filter_map(|other| other.figure(measure)).collect();
             let ours = others().find(|other| other.library == OURS).and_then(|ours| ours.figure(measure));
-            let ratio = ours.map(|ours| figure.ratio_to(ours)).unwrap_or_default();
+            let ratio = ours.map_or_default(|ours| figure.ratio_to(ours));
             write!(text, " {}{ratio} |", figure.cell(&rivals)).ok();
         }
         text += "\n";
@@ -154,7 +154,7 @@ fn library(row: &Row) -> Option<&'static Library> {
 }
 
 fn language(row: &Row) -> String {
-    library(row).map(|library| format!("{:?}", library.language)).unwrap_or_default()
+    library(row).map_or_default(|library| format!("{:?}", library.language))
 }
 
 /// Counts how often two tasks were inside at once in rounds where nobody held the lock beyond its expiry.
