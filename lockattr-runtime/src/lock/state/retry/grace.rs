@@ -36,3 +36,51 @@ impl AcquireRetryState {
         self.deadline.max(self.grace_end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::held::validity::LeasePolicy;
+
+    fn at(seconds: u64) -> Moment {
+        Moment::from_nanos(1_000_000_000_000) + Duration::from_secs(seconds)
+    }
+
+    /// A call that has started at zero with `wait`, and its step after it has met a grace period that ends at `end`.
+    fn meet_grace(wait: u64, end: u64) -> (AcquireRetryState, RetryDecision) {
+        let ttl = Duration::from_secs(60);
+        let wait = Wait::AtMost(Duration::from_secs(wait));
+        let mut retry = AcquireRetryState::new(
+            LeasePolicy { ttl, renews: true, renews_often: false, max_hold: None },
+            wait,
+            at(0),
+        );
+        let step = retry.on_grace(at(end), wait, false);
+        (retry, step)
+    }
+
+    #[test]
+    fn a_call_sits_out_a_minute_of_grace_or_its_longer_wait() {
+        for (wait, longest) in [(0, 60), (5, 60), (90, 90)] {
+            for end in [1, longest] {
+                let retry = RetryDecision::Retry { delay: DelayRule::Grace.until(at(end)), new_owner: false };
+                assert_eq!(meet_grace(wait, end).1, retry);
+            }
+            assert_eq!(meet_grace(wait, longest + 1).1, RetryDecision::GiveUp(GiveUpReason::Store));
+        }
+    }
+
+    #[test]
+    fn a_call_keeps_up_to_five_seconds_of_its_wait_beyond_the_grace() {
+        for (wait, end, deadline) in [(0, 4, 0), (2, 4, 6), (10, 8, 13), (30, 4, 30), (62, 62, 65)] {
+            assert_eq!(meet_grace(wait, end).0.deadline(), at(deadline), "{wait}, {end}");
+        }
+    }
+
+    #[cfg(feature = "cron")]
+    #[test]
+    fn the_last_attempt_follows_both_the_wait_and_the_grace() {
+        assert_eq!(meet_grace(0, 4).0.last_attempt_at(), at(4));
+        assert_eq!(meet_grace(30, 4).0.last_attempt_at(), at(30));
+    }
+}
