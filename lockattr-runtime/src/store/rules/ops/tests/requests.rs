@@ -1,7 +1,7 @@
 //! Boundary cases of the requests on an exclusive lease.
 
 use super::*;
-use crate::lease::Reopened;
+use crate::lease::{AdminAction, Administered, Paused, Reopened};
 
 fn held_record() -> (RecordData, Lease) {
     let mut record = RecordData::default();
@@ -60,6 +60,16 @@ fn a_pinned_record_is_reported_as_held_except_to_its_owner() {
     assert_eq!(Acquire(&lease()).response_while_pinned(&record), Some(taken));
     assert_eq!(Acquire(&owner).response_while_pinned(&record), None);
     assert_eq!(Reopen(FencingToken::new(record.token)).response_while_pinned(&record), Some(Reopened::Taken));
+}
+
+#[test]
+fn an_operator_learns_that_a_pinned_record_is_held_but_cannot_release_it() {
+    let (record, _) = held_record();
+    let token = FencingToken::new(record.token);
+    let response = |action| Administer(&"k".into(), action).response_while_pinned(&record);
+    assert_eq!(response(AdminAction::Pause(TTL)), Some(Administered::Paused(Paused::Held)));
+    assert_eq!(response(AdminAction::Reopen(token)), Some(Administered::Reopened(Reopened::Taken)));
+    assert_eq!(response(AdminAction::ForceRelease(token)), None);
 }
 
 #[test]
