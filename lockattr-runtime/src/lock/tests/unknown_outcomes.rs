@@ -5,7 +5,7 @@ use std::io;
 
 use super::*;
 use crate::LockBuilder;
-use crate::store::{Fault, Store, Verb};
+use crate::store::{AcquireRequest, Fault, Store, Verb};
 
 async fn is_unknown(request: LockBuilder) -> bool {
     let error = request.wait(2 * SECOND).acquire().await.expect_err("the store is down");
@@ -84,6 +84,34 @@ async fn a_call_cancelled_between_two_keys_is_checked_only_for_a_request_in_doub
         assert_eq!(store.faults().calls(Verb::Acquire), 2);
         assert_eq!(store.faults().calls(Verb::Release) > 3, is_in_doubt);
     }
+}
+
+/// Grants a key, and is then refused a further step of the same request.
+struct HalfDone(MemoryStore);
+
+impl Store for HalfDone {
+    crate::__forward_store!(0: info renew release inspect list collect audit administer);
+
+    fn supports(&self, feature: Feature) -> bool {
+        feature == Feature::FinishCancelled
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        self.0.acquire(request).await?;
+        tokio::time::sleep(SECOND / 10).await;
+        Err(StoreError::refused("the second step is refused").partial_if(true))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_attempt_that_fails_after_its_grant_is_released() {
+    let locker = Locker::simulated(HalfDone(MemoryStore::new()), &SimMachine::new(1));
+
+    cancel_after(SECOND / 20, locker.lock("k").acquire()).await;
+    assert!(is_key_held(&locker, "k").await);
+
+    tokio::time::sleep(SECOND).await;
+    assert!(!is_key_held(&locker, "k").await);
 }
 
 #[tokio::test(start_paused = true)]
