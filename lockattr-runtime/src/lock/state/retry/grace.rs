@@ -40,22 +40,17 @@ impl AcquireRetryState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::held::validity::LeasePolicy;
+    use crate::lock::state::retry::tests::{self, retry};
 
     fn at(seconds: u64) -> Moment {
-        Moment::from_nanos(1_000_000_000_000) + Duration::from_secs(seconds)
+        tests::at(seconds * 1_000)
     }
 
     /// A call that has started at zero with `wait`, and its step after it has met a grace period that ends at `end`.
     fn meet_grace(wait: u64, end: u64) -> (AcquireRetryState, RetryDecision) {
-        let ttl = Duration::from_secs(60);
-        let wait = Wait::AtMost(Duration::from_secs(wait));
-        let mut retry = AcquireRetryState::new(
-            LeasePolicy { ttl, renews: true, renews_often: false, max_hold: None },
-            wait,
-            at(0),
-        );
-        let step = retry.on_grace(at(end), wait, false);
+        let wait = Duration::from_secs(wait);
+        let mut retry = retry(wait);
+        let step = retry.on_grace(at(end), Wait::AtMost(wait), false);
         (retry, step)
     }
 
