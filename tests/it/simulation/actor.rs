@@ -99,7 +99,8 @@ async fn run_call(world: Arc<World>, op: u64, spec: CallSpec, mut rng: Rng) -> R
 
                 if spec.style == CallStyle::Reentrant {
                     let inner = rng.split();
-                    let again = spec.share(locker.lock(held.key())).reentrant(true).run(async |again| {
+                    let builder = spec.share(locker.lock(held.key())).on_cancel(spec.on_cancel);
+                    let again = builder.reentrant(true).run(async |again| {
                         if again.token() != held.token() {
                             world.history.record_violation(Violation::UnexpectedOutcome, || {
                                 format!("{op} has another token inside")
