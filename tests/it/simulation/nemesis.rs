@@ -81,6 +81,7 @@ fn inject(world: &Arc<World>, fault: Fault, machine: usize, time: Duration, rng:
             let alive = world.hosts().iter().filter(|host| !host.crashed).count();
             if alive > 1 {
                 world.history.trace(|| format!("## machine {machine} crashes"));
+                world.history.record_disruption(machine);
                 world.with_host(machine, |host| {
                     host.crashed = true;
                     host.machine.pause();

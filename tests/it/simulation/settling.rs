@@ -61,7 +61,9 @@ fn settle(seed: u64, scenario: &mut Scenario) {
 
 #[test]
 fn keys_settle_and_are_then_released() {
-    let reached = check_seeds(seeds(2_000), settle).situations;
+    // A machine crashes while it finishes a dropped call.
+    let rare = [1_360];
+    let reached = check_seeds(seeds(2_000).chain(rare), settle).situations;
     assert!(reached.get(&Situation::Settled) > Some(&(seeds(2_000).end / 10)), "{reached:?}");
 }
 
