@@ -11,6 +11,9 @@ use super::run::run;
 use super::scenario::{InjectedBug, Scenario, Sharing};
 use super::{check_seeds, seeds};
 
+/// A key stops settling at least this long before its lease expires.
+const MIN_EXPIRY_MARGIN: Duration = Duration::from_millis(50);
+
 impl History {
     /// Records that the body of `op` was dropped at an await point, at `now`.
     pub(super) fn record_cut_off(&self, op: u64, now: Duration) {
@@ -20,11 +23,13 @@ impl History {
             if !self.scenario.settles || !has_body || op.spec.sharing == Sharing::Readers {
                 return;
             }
+            // Renewals end at `max_hold`, so a body that continues can outlast its lease.
+            let is_freshly_renewed = op.spec.renew && op.spec.style != CallStyle::ContinueOnLoss;
             let lease_left = match view.held.check() {
                 Err(LockError::Lost { cause: LossCause::MaxHold, .. })
-                    if op.spec.renew && self.scenario.is_fault_free() =>
+                    if is_freshly_renewed && self.scenario.is_fault_free() =>
                 {
-                    op.spec.expires / 4
+                    (op.spec.expires / 2).saturating_sub(MIN_EXPIRY_MARGIN).min(op.spec.expires / 4)
                 }
                 _ => view.held.remaining(),
             };
@@ -61,8 +66,9 @@ fn settle(seed: u64, scenario: &mut Scenario) {
 
 #[test]
 fn keys_settle_and_are_then_released() {
-    // A machine crashes while it finishes a dropped call.
-    let rare = [1_360];
+    // A machine crashes while it finishes a dropped call, a body continues long after its `max_hold`, and one reaches
+    // that under a lease of 100 ms.
+    let rare = [1_360, 1_709, 1_823];
     let reached = check_seeds(seeds(2_000).chain(rare), settle).situations;
     assert!(reached.get(&Situation::Settled) > Some(&(seeds(2_000).end / 10)), "{reached:?}");
 }
