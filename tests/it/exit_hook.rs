@@ -51,7 +51,12 @@ async fn run_child(test: &str) -> Exit {
     }
     assert!(child.0.wait().unwrap().success());
     let record = Locker::new(open_store(directory.path()).await).inspect("k").await.unwrap();
-    Exit { is_key_held: record.is_some_and(|record| matches!(record.state, RecordState::Held { .. })) }
+    let is_key_held = record.is_some_and(|record| match record.state {
+        // The store frees a settling key by itself.
+        RecordState::Held { holder, .. } => !holder.label.ends_with("[lockattr: cancelled]"),
+        _ => false,
+    });
+    Exit { is_key_held }
 }
 
 /// Sleeps in short steps. A busy machine stretches each of them, as it does the steps of an exit.
@@ -83,16 +88,22 @@ async fn a_guard_dropped_before_main_returns_is_released() {
 }
 
 #[tokio::test]
-async fn a_key_that_settles_is_released_before_the_exit() {
+async fn a_key_settles_beyond_the_exit() {
     let Some(directory) = child_directory() else {
-        assert!(!run_child("a_key_that_settles_is_released_before_the_exit").await.is_key_held);
+        let directory = tempfile::tempdir().unwrap();
+        let mut child =
+            ChildProcess::start("exit_hook::a_key_settles_beyond_the_exit", DIRECTORY_ENV, directory.path());
+        let started = Instant::now();
+        assert!(child.0.wait().unwrap().success());
+        // Without a `wait`, so it fails if the child has left its whole lease.
+        Locker::new(open_store(directory.path()).await).lock("k").run(async |_| ()).await.unwrap();
+        assert!(started.elapsed() > Duration::from_millis(3_900), "{:?}", started.elapsed());
         return;
     };
     let locker = Locker::new(open_store(&directory).await);
     let call =
         locker.lock("k").max_hold(Duration::from_secs(1)).run(async |_| std::future::pending::<()>().await);
     assert!(call.await.unwrap_err().is_lost());
-    write_file(&directory, "exiting", "");
 }
 
 #[tokio::test]

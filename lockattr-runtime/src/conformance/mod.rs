@@ -96,6 +96,7 @@ mod release;
 mod renewal;
 mod retention;
 mod runtimes;
+mod settling;
 mod sharing;
 mod suite;
 mod table;
@@ -309,6 +310,11 @@ suite! {
         an_acquire_of_many_dropped_anywhere_leaves_nothing_held;
         a_release_dropped_anywhere_can_be_repeated;
     }
+    settling {
+        a_shortened_lease_ends_without_a_release;
+        a_shortened_permit_ends_and_spares_the_others needs permits;
+        a_call_waits_for_the_keys_of_a_cancelled_body;
+    }
     runtimes {
         a_handle_outlives_the_runtime_it_was_made_on needs any_executor;
         verbs_run_under_any_executor needs any_executor;
@@ -322,7 +328,6 @@ suite! {
         a_waiter_dropped_anywhere_does_not_stand_in_the_way;
         a_guard_is_renewed_beyond_its_ttl;
         a_forced_guard_is_lost;
-        a_cancelled_body_keeps_its_key_for_a_while;
         a_finished_body_is_lost_only_if_another_holder_has_run;
         a_lost_answer_is_asked_for_again;
         an_outcome_that_stays_unknown_is_undone;

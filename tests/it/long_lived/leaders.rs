@@ -53,8 +53,10 @@ async fn returning_resigns_unless_the_lock_was_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_releases_as_soon_as_the_body_has_ended_or_settled() {
-    for (cleanup, seconds, output) in [(None, 1, None), (Some(2), 2, Some(())), (Some(99), 10, None)] {
+async fn a_successor_leads_as_soon_as_the_body_has_ended_or_settled() {
+    for (cleanup, seconds, settles, output) in
+        [(None, 0, 4, None), (Some(2), 2, 0, Some(())), (Some(99), 10, 10, None)]
+    {
         let (locker, successor, _) = lockers();
         let body = async move |leader: Leader| {
             let Some(cleanup) = cleanup else { return pending().await };
@@ -70,7 +72,7 @@ async fn shutdown_releases_as_soon_as_the_body_has_ended_or_settled() {
         let started = Instant::now();
         assert!(locker.shutdown(SECOND * 10).await.is_empty());
         assert_eq!(started.elapsed().as_secs(), seconds);
-        assert_eq!((next.await.unwrap().unwrap().unwrap() - started).as_secs(), seconds);
+        assert_eq!((next.await.unwrap().unwrap().unwrap() - started).as_secs(), seconds + settles);
         assert_eq!(campaign.await.unwrap().unwrap(), output);
         assert_eq!(follower.await.unwrap().unwrap(), None);
     }

@@ -76,6 +76,7 @@ pub(super) enum Situation {
     FinishedAfterCancel,
     LeftToExpire,
     Settled,
+    ShortenedLease,
     SkippedInUsedWindow,
     SkippedInMinHold,
     /// A window was granted again after a grant that no body used, without `rerun_failed`.
@@ -295,8 +296,9 @@ impl History {
         }
     }
 
-    /// Checks that the body of `op` is gone when the store is about to release its lease.
-    pub(super) fn check_release(&self, op: u64, key: &str, token: u64) {
+    /// Checks that the body of `op` is gone when the store is about to release its lease, after which the key
+    /// stays locked for `lasts`.
+    pub(super) fn check_release(&self, op: u64, key: &str, token: u64, lasts: Duration) {
         let under_body = self.with_call(op, |op| {
             (op.body_alive || op.is_unfinished(CallStyle::Expire)) && op.has_run_under(key, token)
         });
@@ -306,7 +308,7 @@ impl History {
             });
         }
         if self.with_call(op, |op| op.has_run_under(key, token)) == Some(true) {
-            self.check_settled(op, self.clock.elapsed());
+            self.check_settled(op, self.clock.elapsed() + lasts);
         }
     }
 

@@ -40,7 +40,7 @@ impl History {
         });
     }
 
-    /// Checks the release or handoff of the lease of `op`, which happens at `now`.
+    /// Checks the release or handoff of the lease of `op`, which frees its keys at `now`.
     pub(super) fn check_settled(&self, op: u64, now: Duration) {
         let until = self.with_call(op, |op| (!op.machine_disrupted).then_some(op.settles_until)).flatten();
         match until {
@@ -70,7 +70,9 @@ fn keys_settle_and_are_then_released() {
     // that under a lease of 100 ms.
     let rare = [1_360, 1_709, 1_823];
     let reached = check_seeds(seeds(2_000).chain(rare), settle).situations;
-    assert!(reached.get(&Situation::Settled) > Some(&(seeds(2_000).end / 10)), "{reached:?}");
+    for situation in [Situation::Settled, Situation::ShortenedLease] {
+        assert!(reached.get(&situation) > Some(&(seeds(2_000).end / 10)), "{reached:?}");
+    }
 }
 
 #[test]

@@ -122,6 +122,13 @@ impl SharedLeases {
         }
     }
 
+    pub(super) fn shorten(&mut self, lease: &Lease, until: Duration) {
+        if let Some(share) = self.unended_mut(lease) {
+            share.expires_at = share.expires_at.min(until);
+            share.free_at = share.expires_at + lease.lock_delay;
+        }
+    }
+
     pub(super) fn record_release(&mut self, lease: &Lease, keep: Option<Duration>, now: Duration) {
         if let Some(share) = self.unended_mut(lease) {
             share.end = Some(LeaseEnd::Released);
@@ -131,9 +138,9 @@ impl SharedLeases {
         }
     }
 
-    /// The op ID and the token of a lease that has not ended.
-    pub(super) fn holder(&mut self, lease: &Lease) -> Option<(u64, u64)> {
-        self.unended_mut(lease).map(|share| (share.op, share.token))
+    /// The op ID, the token and the time of the grant of a lease that has not ended.
+    pub(super) fn holder(&mut self, lease: &Lease) -> Option<(u64, u64, Duration)> {
+        self.unended_mut(lease).map(|share| (share.op, share.token, share.granted_at))
     }
 
     /// Records a forced release of all leases of a key, and returns their op IDs.

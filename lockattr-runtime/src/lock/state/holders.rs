@@ -3,11 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::error::Locked;
-use crate::key;
-use crate::lease::Holder;
-
-/// The label is stored in the record and sent with every attempt, so it is capped well below the length of a key.
-const MAX_LABEL_BYTES: usize = 255;
+use crate::lease::{Holder, label};
 
 /// A fixed-size cache, indexed by the template's address. A template whose slot is taken is not cached.
 #[derive(Default)]
@@ -28,13 +24,6 @@ impl HolderCache {
     }
 }
 
-fn describe(process: &Holder, label: &str) -> Arc<Holder> {
-    // Some stores reject control characters, and a terminal that prints the record would interpret them.
-    let mut label = if key::has_control_character(label) {
-        label.replace(char::is_control, " ")
-    } else {
-        label.to_owned()
-    };
-    label.truncate(key::truncate(&label, MAX_LABEL_BYTES).len());
-    Arc::new(Holder::new(process.host.clone(), process.pid, label))
+fn describe(process: &Holder, text: &str) -> Arc<Holder> {
+    Arc::new(Holder::new(process.host.clone(), process.pid, label::from_user(text)))
 }

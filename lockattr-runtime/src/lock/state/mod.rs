@@ -9,4 +9,5 @@ pub(crate) mod queue;
 pub(crate) mod recovered;
 pub(crate) mod release_limiter;
 pub(crate) mod retry;
+pub(crate) mod settling_waiters;
 pub(crate) mod table;

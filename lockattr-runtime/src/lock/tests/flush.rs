@@ -10,7 +10,7 @@ async fn every_kind_of_dropped_call_is_released_and_the_locker_stays_usable() {
     for kind in 0..5 {
         let (locker, store) = faulty_locker();
         store.faults().always(Verb::Release, Fault::LateRequest(SECOND / 2));
-        let request = kinds(&locker)[kind].clone();
+        let request = kinds(&locker)[kind].clone().on_cancel(crate::OnCancel::Release);
         cancel_after(SECOND, request.run(async |_| std::future::pending::<()>().await)).await;
         assert!(is_key_held(&locker, "k").await);
 

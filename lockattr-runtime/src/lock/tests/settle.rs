@@ -5,7 +5,8 @@ use std::future::pending;
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::store::Verb;
+use crate::lease::RunOutcome;
+use crate::store::{Fault, Verb};
 use crate::{LockBuilder, OnCancel};
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -137,15 +138,6 @@ async fn a_guard_that_outlives_a_cut_off_body_ends_normally() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn try_run_settles_only_on_request() {
-    let (locker, _) = locker();
-    for (request, kept) in [(locker.lock("k"), 0), (locker.lock("k").on_cancel(OnCancel::Settle), 3)] {
-        cancel_after(SECOND, request.try_run(async |_| pending::<()>().await)).await;
-        assert_settles(&locker, "k", kept * SECOND).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_leader_settles_for_a_second() {
     let (locker, _) = locker();
     let lead = || locker.lock("k").lead(async |_| pending::<()>().await);
@@ -156,7 +148,9 @@ async fn a_leader_settles_for_a_second() {
     sleep(30 * SECOND).await;
     let started = Instant::now();
     assert!(locker.shutdown(30 * SECOND).await.is_empty());
-    assert_eq!((started.elapsed().as_secs(), is_key_held(&locker, "k").await), (1, false));
+    assert_eq!(started.elapsed().as_secs(), 0);
+    assert_eq!(locker.leader("k").await.expect("the store responds"), None);
+    assert_settles(&locker, "k", SECOND).await;
     assert!(matches!(leader.await, Ok(Ok(None))));
 }
 
@@ -176,49 +170,85 @@ async fn the_lease_is_not_handed_off() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_of_the_same_locker_waits_briefly_or_is_told_when_to_retry() {
-    let (locker, _) = locker();
-    cancel_after(300 * MILLI, hang(locker.lock("k"))).await;
-    locker.lock("k").run(async |_| ()).await.expect("it waits for 900 ms");
-
-    cancel_after(SECOND, hang(locker.lock("k"))).await;
-    let error = locker.lock("k").acquire().await.expect_err("it settles");
-    assert_eq!(error.retry_after(), Some(3 * SECOND));
-    assert!(error.to_string().contains("is released in 3.0s: its last call was cancelled"), "{error}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_settling_permit_does_not_hide_one_that_is_being_released() {
     let (locker, store) = faulty_locker();
     let permit = || locker.lock("k").permits(2);
     let guard = permit().acquire().await.expect("it is free");
     cancel_after(3 * SECOND, hang(permit())).await;
-    store.faults().once(Verb::Release, crate::store::Fault::LateRequest(10 * MILLI));
+    store.faults().once(Verb::Release, Fault::LateRequest(10 * MILLI));
     drop(guard);
     drop(permit().acquire().await.expect("the dropped guard's permit is free"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_or_shutdown_leaves_no_key_locked() {
-    for (grace, took) in [(None, 500), (Some(0), 500), (Some(3), 3_500), (Some(30), 10_000)] {
-        let (locker, _) = locker();
-        cancel_after(5 * SECOND, hang(locker.lock_many(["j", "k"]))).await;
+async fn neither_a_flush_nor_a_shutdown_waits_or_frees_the_key() {
+    for grace in [None, Some(0), Some(30)] {
+        let (locker, store) = faulty_locker();
+        cancel_after(2 * SECOND, hang(locker.lock_many(["j", "k"]))).await;
         let started = Instant::now();
         match grace {
             Some(grace) => assert!(locker.shutdown(grace * SECOND).await.is_empty()),
             None => locker.flush().await,
         }
-        assert!(started.elapsed().abs_diff(took * MILLI) < 5 * MILLI, "{grace:?}: {:?}", started.elapsed());
-        assert!(!is_key_held(&locker, "j").await && !is_key_held(&locker, "k").await);
+        assert!(started.elapsed() < 5 * MILLI, "{grace:?}: {:?}", started.elapsed());
+        // The process has ended.
+        store.faults().always(Verb::Release, Fault::Hang);
+        tokio::join!(assert_settles(&locker, "j", 6 * SECOND), assert_settles(&locker, "k", 6 * SECOND));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_is_cut_off_after_the_grace_period_settles_briefly() {
+async fn a_body_that_is_cut_off_after_the_grace_period_settles_as_long() {
     let (locker, _) = locker();
     let call = tokio::spawn(hang(locker.lock("k")));
-    sleep(5 * SECOND).await;
+    sleep(SECOND).await;
     assert_eq!(locker.shutdown(SECOND).await.len(), 1);
     call.abort();
-    assert_settles(&locker, "k", 500 * MILLI).await;
+    assert_settles(&locker, "k", 6 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_cannot_shorten_the_lease_gets_the_release_on_time() {
+    for is_supported in [false, true] {
+        let (locker, store) = faulty_locker();
+        if is_supported {
+            store.faults().times(Verb::Release, 3, Fault::Refuse);
+        } else {
+            store.faults().hide(Feature::Settle);
+        }
+        cancel_after(SECOND, hang(locker.lock("k"))).await;
+        assert_settles(&locker, "k", 3 * SECOND).await;
+        sleep(SECOND).await;
+        assert_eq!(store.faults().calls(Verb::Release), if is_supported { 5 } else { 1 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_success_is_recorded_at_once_and_its_key_still_settles() {
+    let (locker, _) = locker();
+    let job = locker.lock("k").once_per(3_600 * SECOND).rerun_failed(true);
+    let run = job.run_fallible(async |_| {
+        cancel_after(SECOND, hang(locker.lock("k").reentrant(true))).await;
+        Ok::<_, ()>(())
+    });
+    assert_eq!(run.await.expect("it is free"), Ok(()));
+    locker.flush().await;
+    let record = locker.inspect("k").await.expect("the store responds").expect("it has run");
+    assert_eq!(record.last_run.map(|run| run.outcome), Some(RunOutcome::Succeeded));
+    assert_settles(&locker, "k", 3 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_that_is_cut_off_before_an_exit_reads_as_failed_and_not_as_crashed() {
+    for (rerun_failed, outcome) in [(false, RunOutcome::Unknown), (true, RunOutcome::Failed)] {
+        let (locker, store) = faulty_locker();
+        let job = locker.lock("k").once_per(3_600 * SECOND).rerun_failed(rerun_failed);
+        cancel_after(SECOND, job.clone().run_fallible(|_| pending::<Result<(), ()>>())).await;
+        locker.flush().await;
+        store.faults().always(Verb::Release, Fault::Hang);
+        assert_settles(&locker, "k", 3 * SECOND).await;
+        let record = locker.inspect("k").await.expect("the store responds").expect("it has run");
+        assert_eq!(record.last_run.map(|run| run.outcome), Some(outcome));
+        assert_eq!(job.await.is_ok(), rerun_failed);
+    }
 }

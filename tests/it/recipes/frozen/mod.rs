@@ -43,7 +43,7 @@ async fn run_handler(path: &str, order: u64) {
 }
 
 #[tokio::test]
-async fn the_key_is_free_when_the_process_freezes() {
+async fn a_retry_gets_the_key_while_the_process_is_frozen() {
     if let Ok(argument) = std::env::var(ROLE_VAR) {
         let (order, path) = argument.split_once(' ').unwrap();
         return run_handler(path, order.parse().unwrap()).await;
@@ -53,12 +53,12 @@ async fn the_key_is_free_when_the_process_freezes() {
     let path = directory.path().join("locks.db");
     let locker = Locker::new(SqliteStore::open(&path).await.unwrap());
     for order in [PANICS, SIBLING_FAILS] {
-        let test = "recipes::frozen::the_key_is_free_when_the_process_freezes";
+        let test = "recipes::frozen::a_retry_gets_the_key_while_the_process_is_frozen";
         let child = ChildProcess::start(test, ROLE_VAR, format!("{order} {}", path.display()));
         let (_, status) = waitpid(Some(Pid::from_child(&child.0)), WaitOptions::UNTRACED).unwrap().unwrap();
         assert!(status.stopped(), "{status:?}");
 
-        let record = locker.inspect(&format!("order:{order}")).await.unwrap().unwrap();
-        assert_eq!(record.state, lockattr::lease::RecordState::Free);
+        // Without a `wait`, this gets only a key that is free or settling.
+        drop(locker.lock(format!("order:{order}")).await.unwrap());
     }
 }

@@ -235,16 +235,24 @@ impl Oracle {
     }
 
     pub(super) fn release(&self, lease: &Lease, keep: Option<Duration>) -> Result<Released, StoreError> {
-        if let Some(exclusive) = self.exclusive_lease(&lease.key)
-            && exclusive.owner == lease.owner
-            && exclusive.end.is_none()
-        {
-            self.history.check_release(exclusive.op, &lease.key, exclusive.token);
+        let exclusive = self.exclusive_lease(&lease.key).filter(|last| last.owner == lease.owner);
+        // A minimum hold can stand in for settling.
+        let lasts = |granted_at: Duration| {
+            let kept = keep.map(|keep| (granted_at + keep).saturating_sub(self.clock.oracle_time()));
+            lease.settles_for.or(kept).unwrap_or_default()
+        };
+        if let Some(exclusive) = exclusive.filter(|exclusive| exclusive.end.is_none()) {
+            self.history.check_release(
+                exclusive.op,
+                &lease.key,
+                exclusive.token,
+                lasts(exclusive.granted_at),
+            );
         }
 
         let share = self.model().shares.holder(lease);
-        if let Some((op, token)) = share {
-            self.history.check_release(op, &lease.key, token);
+        if let Some((op, token, granted_at)) = share {
+            self.history.check_release(op, &lease.key, token, lasts(granted_at));
         }
 
         if self.bug == Some(InjectedBug::ReleaseIgnoresOwner) {
@@ -265,6 +273,7 @@ impl Oracle {
             expect_ready(self.store.release_one(&request, kept))
         };
         match response {
+            Ok(Released::Released) if let Some(time) = lease.settles_for => self.shorten(lease, time),
             Ok(Released::Released) => {
                 self.record_release(lease, keep, LeaseEnd::Released);
                 self.forward_queue_grants();
@@ -274,7 +283,8 @@ impl Oracle {
         }
 
         self.record_request(|| {
-            format!("release {} for {}, keep {keep:?}: {response:?}", lease.key, self.op_of(lease))
+            let (op, settles) = (self.op_of(lease), lease.settles_for);
+            format!("release {} for {op}, keep {keep:?}, settles {settles:?}: {response:?}", lease.key)
         });
         response
     }
@@ -345,7 +355,7 @@ impl Oracle {
 
 /// The ID of the call that requested a lease. The actors make it the key's template, which is the default label.
 fn op_of(lease: &Lease) -> u64 {
-    lease.holder.label.parse().unwrap_or_default()
+    lease.holder.label.split(' ').next().and_then(|label| label.parse().ok()).unwrap_or_default()
 }
 
 /// Polls a future of the memory store, which is always ready.

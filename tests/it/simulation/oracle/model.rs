@@ -8,7 +8,7 @@ use lockattr::lease::Mode;
 use lockattr::store::custom::{Feature, Lease, Owner, Store as _};
 
 use super::{Oracle, op_of};
-use crate::simulation::history::Violation;
+use crate::simulation::history::{Situation, Violation};
 
 /// An exclusive lease of one key.
 #[derive(Clone, Debug)]
@@ -236,6 +236,19 @@ impl Oracle {
             && exclusive.end.is_none()
         {
             exclusive.expires_at = exclusive.expires_at.max(until);
+            exclusive.free_at = exclusive.expires_at + lease.lock_delay;
+        }
+    }
+
+    pub(super) fn shorten(&self, lease: &Lease, time: Duration) {
+        let until = self.clock.oracle_time() + time;
+        self.history.record_situation(Situation::ShortenedLease);
+        self.model().shares.shorten(lease, until);
+        if let Some(exclusive) = self.model().exclusive.get_mut(&lease.key)
+            && exclusive.owner == lease.owner
+            && exclusive.end.is_none()
+        {
+            exclusive.expires_at = exclusive.expires_at.min(until);
             exclusive.free_at = exclusive.expires_at + lease.lock_delay;
         }
     }

@@ -2,6 +2,7 @@
 //! anything for the lease's owner.
 //!
 //! `pending` is what it receives, `request` sends one release, and `background` decides whether to send another.
+//! `settle` delays the first if the body was cut off.
 //!
 //! Invariants: a release does not depend on the caller's future, runtime or deadline. It is sent after renewal has
 //! stopped and the body has been dropped.
@@ -9,6 +10,7 @@
 mod background;
 mod pending;
 mod request;
+mod settle;
 
 use std::sync::Arc;
 

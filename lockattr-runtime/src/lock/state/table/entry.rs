@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::error::Locked;
 use crate::held::{Grant, HeldState};
@@ -23,6 +23,9 @@ pub(super) struct LeaseEntry {
     /// The thread on which the lease was requested.
     pub(super) thread: ThreadId,
     pub(super) stage: LeaseStage,
+    /// Dropped when the lease leaves the `Releasing` stage. Unlike the table's `changed`, that wakes only the calls that
+    /// wait for this lease.
+    pub(super) release_watch: Option<watch::Sender<()>>,
     /// The time of this lease's next check, as listed in `Indexes::scheduled_checks`, or `NEVER` if none is scheduled.
     pub(super) next_check_at: Moment,
     /// Whether the table's indexes list this entry.
@@ -41,8 +44,8 @@ pub(super) enum LeaseStage {
     Held(Arc<HeldState>),
     /// The releaser owns the lease, until the store responds. Contains the hold whose end began the release, if any.
     Releasing(Option<Arc<HeldState>>, ExitDelay),
-    /// The lease has become a ticket, or is left to expire. It stays in the table so that a late notification of its
-    /// queue grant is ignored.
+    /// The lease has become a ticket, is left to expire, or settles in the store. It stays in the table so that a late
+    /// notification of its queue grant is ignored.
     Detached,
 }
 
@@ -52,7 +55,9 @@ impl LeaseStage {
         match (self, next) {
             (Self::Requested, Self::Offered(offer, _)) => matches!(**offer, Offer::QueueGrant(_)),
             (Self::Held(_), Self::Offered(offer, _)) => matches!(**offer, Offer::Handoff(..)),
-            (Self::Granted, Self::Requested | Self::Held(_)) | (Self::Held(_), Self::Detached) => true,
+            (Self::Granted, Self::Requested | Self::Held(_))
+            // The keeper may be a second sender of a lease that settles.
+            | (Self::Held(_) | Self::Releasing(..) | Self::Detached, Self::Detached) => true,
             _ => false,
         }
     }
@@ -98,6 +103,7 @@ impl LeaseEntry {
             offer_length: OfferLength::Short,
             thread: executor::mark_thread_as_executor(),
             stage: LeaseStage::Requested,
+            release_watch: None,
             next_check_at: Moment::NEVER,
             is_indexed: false,
         }

@@ -30,6 +30,10 @@ async fn on_schedule_records_every_ending() {
             .until(|fixture| fixture.runs() == 1 && (ending == "success" || fixture.count(GAVE_UP) == 1))
             .await;
         fixture.shut_down(job).await;
+        // The key of a run that was cut off is still settling.
+        while is_key_held(&fixture.locker, "job").await {
+            sleep(Duration::from_millis(20)).await;
+        }
         assert_recorded(&fixture.locker, ending).await;
     }
 }
