@@ -6,6 +6,7 @@
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::thread::ThreadId;
+use std::time::Duration;
 
 use crate::rt::executor;
 use crate::rt::sync::Mutex;
@@ -17,6 +18,8 @@ struct GuardsInner {
     bodies: Vec<BodyState>,
     /// Whether the warning that no body is being polled has been logged.
     stall_reported: bool,
+    /// The longest time between two polls of a body. `None` unless awaits are timed.
+    longest_await: Option<Duration>,
     thread: ThreadId,
 }
 
@@ -43,6 +46,7 @@ impl Default for Guards {
         Self(Mutex::new(GuardsInner {
             bodies: vec![BodyState::default()],
             stall_reported: false,
+            longest_await: None,
             thread: executor::mark_thread_as_executor(),
         }))
     }
@@ -93,13 +97,28 @@ impl Guards {
         let mut inner = self.lock();
         inner.stall_reported = false;
         inner.thread = executor::mark_thread_as_executor();
-        if let Some(body) = inner.bodies.iter_mut().find(|body| body.guard_id == guard) {
-            body.polled_at = Some(now);
+        let GuardsInner { bodies, longest_await, .. } = &mut *inner;
+        if let Some(body) = bodies.iter_mut().find(|body| body.guard_id == guard) {
+            if let (Some(before), Some(longest)) = (body.polled_at.replace(now), longest_await) {
+                *longest = now.since(before).max(*longest);
+            }
             match &mut body.waker {
                 Some(stored) => stored.clone_from(waker),
                 None => body.waker = Some(waker.clone()),
             }
         }
+    }
+
+    /// Starts or stops timing the bodies' awaits.
+    pub(crate) fn time_awaits(&self, is_timed: bool) {
+        self.lock().longest_await = is_timed.then_some(Duration::ZERO);
+    }
+
+    /// The longest await so far, including those that are pending at `now`. Zero unless awaits are timed.
+    pub(crate) fn longest_await(&self, now: Moment) -> Duration {
+        let inner = self.lock();
+        let pending = inner.bodies.iter().filter_map(|body| Some(now.since(body.polled_at?)));
+        inner.longest_await.map_or_default(|longest| pending.fold(longest, Duration::max))
     }
 
     /// When any of the bodies was last polled, if ever.

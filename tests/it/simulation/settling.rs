@@ -34,7 +34,7 @@ impl History {
                 _ => view.held.remaining(),
             };
             let time = (now.saturating_sub(acquired_at) * 3)
-                .clamp(Duration::from_millis(100), Duration::from_secs(10));
+                .clamp(Duration::from_millis(5), Duration::from_secs(10));
             // The machine's clock may drift.
             op.settles_until = now + time.min(op.spec.expires / 3).min(lease_left).mul_f64(0.95);
         });

@@ -51,7 +51,7 @@ async fn every_end_is_logged_and_followed_by_a_term() {
         assert_eq!(log.text().matches(text).count(), 1, "{text}: {}", log.text());
     }
     // Dropping the future has resigned.
-    wait_until_settled(&locker, "k", 1).await;
+    wait_until_settled(&locker, "k", 10).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -63,7 +63,7 @@ async fn the_delay_grows_until_a_term_lasts_a_minute() {
     for (gap, least) in gaps[..10].iter().zip([1.0, 2.0, 4.0, 8.0, 15.0, 15.0, 15.0, 70.0, 1.0, 2.0]) {
         assert!((least..least * 2.01).contains(gap), "{gaps:?}");
     }
-    assert!(gaps[7] < 71.1, "after `max_hold`, the key only settles: {gaps:?}");
+    assert!(gaps[7] < 80.1, "after `max_hold`, the key only settles: {gaps:?}");
     assert!((gaps[5] - gaps[6]).abs() > 0.01, "no jitter: {gaps:?}");
 }
 

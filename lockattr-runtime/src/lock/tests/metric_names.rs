@@ -90,7 +90,7 @@ fn elections_count_until_they_end_or_are_dropped() {
         drop(campaign);
         assert_eq!(election(sums).await, (0.0, 0.0));
 
-        wait_until_settled(&locker, "outbox", 1).await;
+        wait_until_settled(&locker, "outbox", 10).await;
         let _campaign = request.campaign().expect("it is valid");
         assert_eq!(election(sums).await, (1.0, 1.0));
         locker.shutdown(SECOND).await;

@@ -27,11 +27,57 @@ async fn assert_settles(locker: &Locker, key: &str, time: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn the_time_grows_with_the_hold_within_its_limits() {
-    for (held, expires, kept) in [(1, 60, 100), (500, 60, 1_500), (30_000, 60, 10_000), (30_000, 6, 2_000)] {
+    for (held, expires, kept) in [(1, 60, 1_000), (500, 60, 1_500), (30_000, 60, 10_000), (30_000, 6, 2_000)]
+    {
         let (locker, _) = locker();
         cancel_after(held * MILLI, hang(locker.lock("k").expires(expires * SECOND))).await;
         assert_settles(&locker, "k", kept * MILLI).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_is_dropped_early_settles_for_twice_the_usual_hold_of_its_own_call_site() {
+    let (locker, _) = locker();
+    let sites = [(locker.lock("k"), 0, 5), (locker.lock("k"), 20, 40), (locker.lock("k"), 1_500, 3_000)];
+    for _ in 0..3 {
+        for (request, usual, kept) in sites.clone() {
+            let body = async |_| {
+                if usual > 0 {
+                    sleep(usual * MILLI).await
+                }
+            };
+            request.clone().run(body).await.expect("it is free");
+            cancel_after(MILLI, hang(request)).await;
+            assert!(is_key_held(&locker, "k").await);
+            assert_settles(&locker, "k", kept * MILLI).await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_key_keeps_up_although_one_client_in_ten_leaves() {
+    let (locker, _) = locker();
+    let request = locker.lock("k").wait(5 * SECOND);
+    let mut calls = tokio::task::JoinSet::new();
+    for index in 1..=1_000 {
+        let request = request.clone();
+        calls.spawn(async move {
+            let (started, (entered, has_entered)) = (Instant::now(), tokio::sync::oneshot::channel());
+            let leave = async {
+                has_entered.await.expect("the body starts");
+                if index % 10 == 0 { sleep(2 * MILLI).await } else { pending().await }
+            };
+            let call = request.run(async |_| {
+                entered.send(()).expect("the client waits");
+                sleep(4 * MILLI).await;
+            });
+            tokio::select! { result = call => result.expect("it waits"), () = leave => () }
+            started.elapsed()
+        });
+        sleep(6 * MILLI).await;
+    }
+    let slowest = calls.join_all().await.into_iter().max();
+    assert!(slowest < Some(50 * MILLI), "{slowest:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,13 +184,27 @@ async fn a_guard_that_outlives_a_cut_off_body_ends_normally() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_settles_for_a_second() {
+async fn a_leader_settles_for_twice_its_longest_await() {
     let (locker, _) = locker();
-    let lead = || locker.lock("k").lead(async |_| pending::<()>().await);
-    cancel_after(30 * SECOND, lead()).await;
+    let lead = |batch| {
+        locker.lock("k").lead(async move |_| {
+            loop {
+                sleep(batch * MILLI).await;
+            }
+        })
+    };
+    for (batch, age, kept) in
+        [(100, 30_000, 1_000), (3_000, 3_100, 6_000), (3_000, 2_000, 4_000), (9_000, 30_000, 10_000)]
+    {
+        cancel_after(age * MILLI, lead(batch)).await;
+        assert_settles(&locker, "k", kept * MILLI).await;
+    }
+    let campaign = locker.lock("k").campaign().expect("its options are valid");
+    sleep(30 * SECOND).await;
+    drop(campaign);
     assert_settles(&locker, "k", SECOND).await;
 
-    let leader = tokio::spawn(lead());
+    let leader = tokio::spawn(lead(100));
     sleep(30 * SECOND).await;
     let started = Instant::now();
     assert!(locker.shutdown(30 * SECOND).await.is_empty());
@@ -166,7 +226,7 @@ async fn the_lease_is_not_handed_off() {
     first.abort();
     let cancelled = Instant::now();
     drop(second.await.expect("no panic").expect("it waits"));
-    assert!((100 * MILLI..110 * MILLI).contains(&cancelled.elapsed()), "{:?}", cancelled.elapsed());
+    assert!((SECOND..1_010 * MILLI).contains(&cancelled.elapsed()), "{:?}", cancelled.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -172,7 +172,7 @@ async fn a_unit_dropped_at_any_poll_leaks_no_lease() {
                 tokio::time::advance(Duration::from_millis(1)).await;
             }
         }
-        wait_until_free(&locker, "a").await;
+        wait_until_settled(&locker, "a", 1).await;
         wait_until_free(&locker, "b").await;
     }
 }
