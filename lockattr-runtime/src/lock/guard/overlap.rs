@@ -80,7 +80,10 @@ impl Guard {
         let reads = pin!(async {
             for (lease, last) in self.hold.leases_with_last_token() {
                 let record = self.inner.store.inspect(&lease.key).await;
-                if !record.is_ok_and(|record| record.map_or(is_recent, |record| record.token <= last)) {
+                // After a loss of data, a later grant's token can lie inside our block.
+                let is_ours_or_older =
+                    |token: u64| token == last.get() || token + u64::from(lease.tokens.max(1)) <= last.get();
+                if !record.is_ok_and(|record| record.map_or(is_recent, |r| is_ours_or_older(r.token.get()))) {
                     return false;
                 }
             }

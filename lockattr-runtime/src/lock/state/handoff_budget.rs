@@ -12,6 +12,10 @@ use crate::time::Moment;
 /// How long handoffs may continue once another process is, or may be, waiting.
 pub(super) const MAX_HANDOFF_CHAIN_DURATION: Duration = Duration::from_millis(5);
 
+/// No handoff happens later than this after the grant. Only a release shows that the store has ended the lease early,
+/// and after this long, saving one gains little.
+const MAX_LEASE_AGE: Duration = Duration::from_millis(100);
+
 /// How many fencing tokens a request should reserve: one for each task that may use the lease through handoffs.
 /// `waiters` tasks are queued locally, and the key's previous lease was held for `last_span`.
 ///
@@ -50,6 +54,7 @@ impl HandoffBudget {
             Some(_) => return None,
             None => None,
         };
-        (token <= self.last_token).then(|| Self { token: FencingToken::new(token), limit: bound, ..self })
+        let may_hand_off = token <= self.last_token && now < self.granted_at + MAX_LEASE_AGE;
+        may_hand_off.then(|| Self { token: FencingToken::new(token), limit: bound, ..self })
     }
 }

@@ -1,7 +1,7 @@
 //! Handoff between local tasks: the requests that it saves, and its limits.
 
 use super::*;
-use crate::store::Verb;
+use crate::store::{Store as _, Verb};
 use crate::{Guard, Held, LockBuilder};
 
 type Waiter = tokio::task::JoinHandle<Result<Guard, LockError>>;
@@ -223,4 +223,41 @@ async fn an_abandoned_handoff_is_released_if_the_next_waiter_is_incompatible() {
     assert!(after.0 > before.0 && after.1 == before.1 + 1, "{before:?} became {after:?}");
     guard.release().await.expect("it was ours");
     assert!(is_key_held(&locker, "k").await, "the minimum hold counts from its own grant");
+}
+
+/// Like [`guard_with_token_block`], on a store with a queue. There, the first waiter has requested its one token before the
+/// others arrive.
+async fn queued_guard_with_token_block(locker: &Locker, behind: usize) -> (Guard, Vec<Waiter>) {
+    let (first, mut waiters) =
+        guard_with_token_block(locker, vec![waiting_request(locker); behind + 1]).await;
+    first.release().await.expect("it was ours");
+    (waiters.remove(0).await.expect("no panic").expect("it waits"), waiters)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_recent_grant_is_handed_off() {
+    let (locker, store) = faulty_locker();
+    let (mut guard, waiters) = queued_guard_with_token_block(&locker, 2).await;
+    let before = store.faults().calls(Verb::Release);
+    for (waiter, releases) in waiters.into_iter().zip([0, 1]) {
+        tokio::time::sleep(Duration::from_millis(60)).await;
+        guard.release().await.expect("it was ours");
+        assert_eq!(store.faults().calls(Verb::Release), before + releases);
+        guard = waiter.await.expect("no panic").expect("it waits");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_deletion_a_token_inside_our_block_is_another_holders() {
+    let (locker, store) = faulty_locker();
+    let (mut guard, waiters) = queued_guard_with_token_block(&locker, 5).await;
+    waiters.iter().for_each(Waiter::abort);
+    let last = locker.inspect("k").await.expect("the store responds").expect("it is held").token;
+    locker.force_release("k", last).await.expect("it is held");
+    assert_eq!(store.collect(Duration::ZERO, 10).await.expect("the store responds"), 1);
+
+    let intruder = Locker::simulated(store, &SimMachine::new(2)).lock("k").await.expect("it is free");
+    assert!(intruder.token() < last);
+    tokio::time::sleep(SECOND).await;
+    assert!(Box::pin(guard.release_after_body()).await.exclusion.is_err());
 }
