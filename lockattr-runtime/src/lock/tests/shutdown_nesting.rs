@@ -54,13 +54,13 @@ async fn jobs_may_nest_other_jobs_at_any_depth_and_other_bodies_may_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_finishing_body_may_nest_for_longer_than_its_caller() {
+async fn a_finishing_body_may_nest_more_than_its_caller() {
     let (locker, _) = locker();
     let outer = locker.lock("job").run(async |_| {
         let inner = locker.lock("job").reentrant(true).run_to_completion(|_| nest(locker.clone()));
         inner.await.expect("it reenters").expect("it may nest");
         sleep(SECOND).await;
-        locker.lock("k").acquire().await
+        locker.lock("k").min_hold(SECOND).acquire().await
     });
     assert!(is_rejected(&during_shutdown(&locker, outer).await));
 }
@@ -295,8 +295,8 @@ async fn a_rate_limit_does_not_admit_a_job_that_is_left_to_the_rerun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn any_body_nests_calls_for_half_of_the_grace_period_and_at_most_five_seconds() {
-    for (grace, limit) in [(4, 2), (10, 5), (3_600, 5)] {
+async fn any_body_nests_calls_for_the_whole_grace_period() {
+    for grace in [4, 10, 60] {
         for is_step_busy in [false, true] {
             let (locker, _) = locker();
             let blocker =
@@ -310,13 +310,10 @@ async fn any_body_nests_calls_for_half_of_the_grace_period_and_at_most_five_seco
                 });
                 steps.await.expect("it is free");
                 drop(blocker);
+                started.elapsed().as_secs()
             };
-            let ((), still_held) = tokio::join!(biased; endless, locker.shutdown(grace * SECOND));
-            assert_eq!(
-                (started.elapsed().as_secs(), still_held.len()),
-                (limit, 0),
-                "{grace} s, {is_step_busy}"
-            );
+            let (took, _) = tokio::join!(biased; endless, locker.shutdown(grace * SECOND));
+            assert_eq!(took, u64::from(grace), "{is_step_busy}");
         }
     }
 }
