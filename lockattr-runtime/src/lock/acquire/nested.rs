@@ -14,7 +14,7 @@ impl LockRequest<'_> {
     pub(super) fn announce_wait(&self) -> Option<AwaitedKey> {
         let name = &self.key_names[0];
         let mut awaited = None;
-        for hold in scope::locks_around_call().iter().flat_map(Held::holds) {
+        for hold in scope::held_locks().collect::<Vec<_>>().iter().flat_map(Held::holds) {
             let Some(max_hold) = hold.update_validity(|validity| validity.max_hold()) else { continue };
             hold.add_awaited_key(awaited.get_or_insert_with(|| Arc::new(Mutex::new(name.clone()))));
             if self.options.wait.limit() > max_hold {
