@@ -8,6 +8,7 @@ use std::task::Waker;
 use std::thread::ThreadId;
 use std::time::Duration;
 
+use super::turn::TurnMutex;
 use crate::rt::executor;
 use crate::rt::sync::Mutex;
 use crate::time::Moment;
@@ -16,6 +17,7 @@ pub(crate) struct Guards(Mutex<GuardsInner>);
 
 struct GuardsInner {
     bodies: Vec<BodyState>,
+    turn_mutexes: Vec<(Arc<str>, TurnMutex)>,
     /// Whether the warning that no body is being polled has been logged.
     stall_reported: bool,
     /// The longest time between two polls of a body. `None` unless awaits are timed.
@@ -30,14 +32,6 @@ struct BodyState {
     /// `None` if the guard has not polled a body.
     polled_at: Option<Moment>,
     waker: Option<Waker>,
-    /// Set while a reentrant body runs that expects to exclude others.
-    reentry: Option<Reentry>,
-}
-
-/// The keys that a reentrant body has requested, and the number of enclosing bodies that share its lock.
-pub(crate) struct Reentry {
-    pub(crate) keys: Arc<[Arc<str>]>,
-    pub(crate) depth: usize,
 }
 
 impl Default for Guards {
@@ -45,6 +39,7 @@ impl Default for Guards {
     fn default() -> Self {
         Self(Mutex::new(GuardsInner {
             bodies: vec![BodyState::default()],
+            turn_mutexes: Vec::new(),
             stall_reported: false,
             longest_await: None,
             thread: executor::mark_thread_as_executor(),
@@ -77,19 +72,14 @@ impl Guards {
         self.lock().bodies.is_empty()
     }
 
-    /// Records that the reentrant body of `guard` starts, or with `None` that it has ended. Returns whether it starts
-    /// beside another with one of its keys. Enclosing bodies do not count, and are recognized by their smaller depth.
-    pub(crate) fn set_reentry(&self, guard: u32, reentry: Option<Reentry>) -> bool {
-        let bodies = &mut self.lock().bodies;
-        let has_sibling = reentry.as_ref().is_some_and(|new| {
-            let mut running = bodies.iter().filter_map(|body| body.reentry.as_ref());
-            running
-                .any(|other| other.depth >= new.depth && other.keys.iter().any(|key| new.keys.contains(key)))
+    /// The mutex with which the outermost calls that reenter `key` take turns.
+    pub(super) fn turn_mutex(&self, key: &Arc<str>) -> TurnMutex {
+        let mutexes = &mut self.lock().turn_mutexes;
+        let index = mutexes.iter().position(|(other, _)| other == key).unwrap_or_else(|| {
+            mutexes.push((Arc::clone(key), TurnMutex::default()));
+            mutexes.len() - 1
         });
-        if let Some(body) = bodies.iter_mut().find(|body| body.guard_id == guard) {
-            body.reentry = reentry;
-        }
-        has_sibling
+        Arc::clone(&mutexes[index].1)
     }
 
     /// Records that the body of `guard` is about to be polled.

@@ -231,7 +231,8 @@ async fn a_loss_stops_every_body_also_in_another_task() {
     let task = std::sync::Mutex::new(None);
 
     let outer = request.clone().run(async |held| {
-        let reentered = request.clone();
+        // A reader takes no turn, and so runs beside the nested call.
+        let reentered = request.clone().read(true);
         let counter = Arc::clone(&inside);
         let work = held.scope().run(reentered.run(async move |_| {
             counter.fetch_add(1, Ordering::SeqCst);
