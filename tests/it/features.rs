@@ -33,22 +33,27 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("zookeeper", &["zookeeper-client", "async-io"]),
     ("cron", &["croner"]),
     ("metrics", &["metrics"]),
+    ("metrics-0-24", &["metrics"]),
     ("metrics-0-25", &["metrics"]),
     ("testing", &["tokio-macros"]),
 ];
 
-/// The crates that a program with these features of lockattr links.
-fn linked_crates(features: &[&str]) -> BTreeSet<String> {
+/// A line in Cargo's `format` for each crate that a program with these features of lockattr links.
+fn dependency_tree(features: &[&str], format: &str) -> String {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--package", "lockattr", "--edges", "normal", "--prefix", "none", "--format", "{lib}"])
+        .args(["tree", "--package", "lockattr", "--edges", "normal", "--prefix", "none", "--format", format])
         .args(["--locked", "--no-default-features", "--features", &features.join(",")])
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .output()
         .expect("cargo starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn linked_crates(features: &[&str]) -> BTreeSet<String> {
     // Cargo marks a crate that it has already listed with `(*)`.
     let name = |line: &str| line.trim_end_matches("(*)").trim().replace('_', "-");
-    String::from_utf8_lossy(&output.stdout).lines().map(name).collect()
+    dependency_tree(features, "{lib}").lines().map(name).collect()
 }
 
 #[test]
@@ -74,5 +79,20 @@ fn a_feature_brings_its_own_driver_and_no_other() {
                 assert_eq!(crates.contains(*driver), expected, "{driver} of {other} with {feature} alone");
             }
         }
+    }
+}
+
+/// The tests of the reported values cannot show this, since they are built with every feature.
+#[test]
+fn metrics_selects_both_versions_and_each_numbered_feature_only_its_own() {
+    for (feature, expected) in
+        [("metrics", &["0.24", "0.25"][..]), ("metrics-0-24", &["0.24"]), ("metrics-0-25", &["0.25"])]
+    {
+        let tree = dependency_tree(&[feature], "{p}");
+        let versions: BTreeSet<_> = tree
+            .lines()
+            .filter_map(|line| Some(line.strip_prefix("metrics v")?.rsplit_once('.')?.0))
+            .collect();
+        assert_eq!(Vec::from_iter(versions), expected, "with {feature} alone");
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct WaiterGauge(AtomicUsize);
 impl WaiterGauge {
     /// Updates the gauge to the locker's current number of waiting tasks, which `count` returns.
     pub(crate) fn report(&self, store: &'static str, count: impl Fn() -> usize) {
-        if !cfg!(any(feature = "metrics", feature = "metrics-0-25")) {
+        if !cfg!(any(feature = "metrics-0-24", feature = "metrics-0-25")) {
             return;
         }
         let mut waiting = count();

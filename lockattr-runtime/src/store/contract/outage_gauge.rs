@@ -23,7 +23,7 @@ pub(crate) struct OutageGauge(Option<watch::Sender<()>>);
 
 impl OutageGauge {
     pub(crate) fn report_failure(&mut self, store: &'static str, env: &Env, adjust: AdjustGauge) {
-        if !cfg!(any(feature = "metrics", feature = "metrics-0-25"))
+        if !cfg!(any(feature = "metrics-0-24", feature = "metrics-0-25"))
             || self.0.as_ref().is_some_and(|task| task.send(()).is_ok())
         {
             return;

@@ -18,7 +18,7 @@ fn success_age(sums: &SummingRecorder, job: &str) -> Option<Duration> {
 #[tokio::test]
 async fn each_job_counts_its_own_runs() {
     let sums = SummingRecorder::default();
-    let _recorder = metrics::set_default_local_recorder(&sums);
+    let _recorder = metrics_0_24::set_default_local_recorder(&sums);
     let fixture = Fixture::new();
     let request = |key: &str| fixture.locker.lock(key).wait(HOUR);
 
@@ -54,7 +54,7 @@ async fn each_job_counts_its_own_runs() {
 async fn a_standby_reports_only_a_recorded_success_and_dates_it_back() {
     for rerun_failed in [false, true] {
         let sums = SummingRecorder::default();
-        let _recorder = metrics::set_default_local_recorder(&sums);
+        let _recorder = metrics_0_24::set_default_local_recorder(&sums);
         let fixture = Fixture::new();
         let schedule = daily_at(Timestamp::now() - HOUR);
         let request = fixture.locker.lock("k").rerun_failed(rerun_failed).wait(2 * HOUR);
@@ -73,7 +73,7 @@ async fn a_standby_reports_only_a_recorded_success_and_dates_it_back() {
 async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
     for (rerun_failed, expected) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
         let sums = SummingRecorder::default();
-        let _recorder = metrics::set_default_local_recorder(&sums);
+        let _recorder = metrics_0_24::set_default_local_recorder(&sums);
         let fixture = Fixture::new();
         let nested = fixture.locker.lock("nested").once_per(HOUR);
         let started = Arc::clone(&fixture.runs);
@@ -95,7 +95,7 @@ async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
 #[tokio::test]
 async fn a_paused_time_has_no_success_until_it_is_made_up_for() {
     let sums = SummingRecorder::default();
-    let _recorder = metrics::set_default_local_recorder(&sums);
+    let _recorder = metrics_0_24::set_default_local_recorder(&sums);
     let fixture = pauses::paused_fixture().await;
     let request = fixture.locker.lock("k").rerun_failed(true);
     let schedule = due_now();

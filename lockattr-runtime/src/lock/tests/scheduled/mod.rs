@@ -1,6 +1,6 @@
 //! `on_schedule`, which follows the wall clock. Most jobs here have just been due, and run at startup.
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0-24")]
 mod metric_values;
 mod missed;
 mod outages;
