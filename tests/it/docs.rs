@@ -294,6 +294,7 @@ fn the_guides_match_their_tested_code() {
     assert_page_contains_source("docs/guides/transactions-and-streams.md", "tests/it/pin/unit/guide.rs");
     assert_page_contains_source("docs/guides/duplicate-work.md", "tests/it/recipes/token/guide.rs");
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/recipes/background/guide.rs");
+    assert_page_contains_source("docs/guides/web-services.md", "tests/it/recipes/disconnect/guide.rs");
     assert_page_contains_source(
         "docs/guides/web-services.md",
         "tests/it/recipes/request_transaction/guide.rs",

@@ -1,15 +1,24 @@
 // The code of the web services guide.
 
-use std::future::IntoFuture;
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 
-async fn serve(listener: tokio::net::TcpListener, app: axum::Router) -> std::io::Result<()> {
+/// `running` is a clone of the sender that `spawn_requests` got.
+async fn serve(
+    listener: tokio::net::TcpListener,
+    app: axum::Router,
+    running: watch::Sender<()>,
+) -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, app).with_graceful_shutdown(async { _ = stopped.await });
-    let mut server = tokio::spawn(server.into_future());
+    let mut server = tokio::spawn(async move {
+        _ = server.await;
+        // axum does not wait for a request whose client has left.
+        running.closed().await;
+    });
     tokio::select! {
         _ = terminate.recv() => {}
         _ = tokio::signal::ctrl_c() => {}

@@ -54,7 +54,8 @@ async fn run_service(url: &str) {
     let mut payer = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let payments = locker.clone();
     let routes = axum::routing::get(events).post(move || pay(payments));
-    let server = tokio::spawn(serve(listener, axum::Router::new().route("/", routes)));
+    let server =
+        tokio::spawn(serve(listener, axum::Router::new().route("/", routes), watch::Sender::new(())));
     payer.write_all(b"POST / HTTP/1.0\r\n\r\n").await.unwrap();
     IS_PAYING.notified().await;
     client.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();

@@ -3,6 +3,7 @@
 mod background;
 #[cfg(all(unix, feature = "cron", feature = "metrics-0-25"))]
 mod dashboard;
+mod disconnect;
 #[cfg(all(unix, feature = "postgres"))]
 mod fencing;
 #[cfg(all(unix, feature = "sqlite"))]
