@@ -3,11 +3,12 @@
 
     tests/formats/record.py RELEASE…
 
-It needs Linux, the repository's history, the servers of ci/test.sh, and sqlite3, pg_dump and mariadb-dump.
+It needs Linux, the repository's history, the servers of ci/test.sh, and sqlite3, psql, pg_dump, mariadb and
+mariadb-dump.
 
-A dump differs from the store's contents in two ways. Times that were minutes or more ahead are moved by a century, so
-that leases stay live: one that ends more than one TTL ahead counts for one TTL. And SQLite's boot ID is a placeholder,
-whose clock starts with the writer.
+A dump differs from the store's contents in three ways. Times that were minutes or more ahead are moved by a century, so
+that leases stay live: one that ends more than one TTL ahead counts for one TTL. SQLite's boot ID is a placeholder,
+whose clock starts with the writer. The system identifier in the key of PostgreSQL's marker is a placeholder too.
 """
 
 import datetime
@@ -31,6 +32,7 @@ RELEASES = {
     "0.1.13": ("824bf661", "sqlite redis", "pause"),
     "0.1.14": ("c842f947", "sqlite redis", "outcomes"),
     "0.1.15": ("5c803625", "dynamodb nats sqlite", "locks tickets reruns one-off pause outcomes"),
+    "0.2.0": ("5c40c445", "redis postgres mysql", "locks marker"),
 }
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -120,6 +122,8 @@ def record(recorder, writer, directory, store, groups):
     dump = postpone(path.read_text(), started)
     if store == "sqlite":
         dump = detach_from_boot(dump, uptime)
+    if store == "postgres":
+        dump = re.sub(r"(?<='\x01server:)-?\d+", "SYSTEM_ID", dump)
     # Comments, and commands for the dump program's own client.
     path.write_text(re.sub(r"(?m)^(--.*|\\.*|/\*.*|SET .*|)\n", "", dump))
 

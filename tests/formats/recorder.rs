@@ -5,8 +5,10 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use data_encoding::BASE64;
+use lockattr_servers::pair::Pair;
 use lockattr_servers::{self as servers, Failure, Server};
 use mongodb::bson::{Bson, Document, doc};
 use serde_json::{Value, json};
@@ -129,6 +131,28 @@ async fn entries(store: &str, server: &Server) -> Result<Vec<Value>, Failure> {
     Ok(entries)
 }
 
+/// Starts a SQL server, and returns it once an asynchronous replica follows it. Without one, it gets no marker.
+fn start_pair(store: &str) -> Result<Pair, Failure> {
+    let pair = if store == "postgres" { Pair::postgres()? } else { Pair::mysql()? };
+    let port = pair.primary.endpoint.port;
+    let (client, options, query) = if store == "postgres" {
+        let query = "select count(*) from pg_stat_replication where state = 'streaming'";
+        ("psql", format!("-XAt -h 127.0.0.1 -p {port} -U postgres -c"), query)
+    } else {
+        let query = "select variable_value from information_schema.global_status \
+                     where variable_name = 'SLAVES_CONNECTED'";
+        ("mariadb", format!("--no-defaults -NB -h 127.0.0.1 -P {port} -u root -e"), query)
+    };
+
+    for _ in 0..600 {
+        if output(Command::new(client).args(options.split(' ')).arg(query))?.trim() == "1" {
+            return Ok(pair);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Err("the replica has not connected".into())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Failure> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
@@ -136,8 +160,14 @@ async fn main() -> Result<(), Failure> {
     let (directory, store) = (Path::new(directory), store.as_str());
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("locks.db");
+    let _replica;
     let server = match store {
         "sqlite" => None,
+        "postgres" | "mysql" if writer.iter().any(|group| group == "marker") => {
+            let pair = start_pair(store)?;
+            _replica = pair.replica;
+            Some(pair.primary)
+        }
         "redis" => Some(Server::start(servers::redis::Redis::settled())?),
         "postgres" => Some(Server::start(servers::postgres::Postgres::default().migrating())?),
         "mysql" => Some(Server::start(servers::mariadb::MariaDb::default().migrating())?),

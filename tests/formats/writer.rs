@@ -1,4 +1,4 @@
-//! Leaves records in a store, and prints their tickets. `record.sh` builds it against earlier releases.
+//! Leaves records in a store, and prints their tickets. `record.py` builds it against earlier releases.
 //!
 //! The arguments are the store's URL and groups of states. A group that needs a later API is also a `feature`. Each
 //! key is named after its state.
@@ -93,6 +93,8 @@ async fn main() -> Outcome {
     for group in groups {
         match group.as_str() {
             "locks" => locks(&locker).await?,
+            // Any acquisition writes the server's marker.
+            "marker" => lock(&locker, "marked").acquire().await?.release().await?,
             "waiters" => waiters(url).await?,
             #[cfg(feature = "tickets")]
             "tickets" => tickets(&locker).await?,

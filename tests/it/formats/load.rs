@@ -31,12 +31,15 @@ pub(super) async fn load(store: &str, dump: &str) -> Result<Loaded, Failure> {
         "dynamodb" => Server::start(servers::dynamodb::Dynoxide),
         other => Err(format!("unknown store `{other}`").into()),
     }?;
+    load_into(server, store, dump).await
+}
 
+pub(super) async fn load_into(server: Server, store: &str, dump: &str) -> Result<Loaded, Failure> {
     let (url, mut session) = (server.url(), None);
     let statements = || sqlx::raw_sql(AssertSqlSafe(dump));
     let entries = || dump.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>();
     match store {
-        "postgres" => _ = statements().execute(&mut sqlx::PgConnection::connect(&url).await?).await?,
+        "postgres" => load_postgres(&url, dump).await?,
         "mysql" => _ = statements().execute(&mut sqlx::MySqlConnection::connect(&url).await?).await?,
         "redis" => load_redis(&server, &entries()?)?,
         "mongodb" => load_mongodb(&url, &entries()?).await?,
@@ -65,6 +68,15 @@ async fn load_sqlite(dump: &str) -> Result<Loaded, Failure> {
     sqlx::raw_sql(AssertSqlSafe(dump)).execute(&mut connection).await?;
     connection.close().await?;
     Ok(Loaded { url, _session: None, _server: None, _directory: Some(directory) })
+}
+
+async fn load_postgres(url: &str, dump: &str) -> Result<(), Failure> {
+    let mut connection = sqlx::PgConnection::connect(url).await?;
+    // A marker counts only in the cluster that its key names.
+    let query = sqlx::query_scalar("select system_identifier::text from pg_control_system()");
+    let cluster: String = query.fetch_one(&mut connection).await?;
+    sqlx::raw_sql(AssertSqlSafe(dump.replace("SYSTEM_ID", &cluster))).execute(&mut connection).await?;
+    Ok(())
 }
 
 fn load_redis(server: &Server, entries: &[Value]) -> Result<(), Failure> {

@@ -2,6 +2,7 @@
 //! through its driver, and then used through the public API alone. `tests/formats/record.py` makes the dumps.
 
 mod load;
+mod markers;
 mod states;
 
 use std::fs;

@@ -43,6 +43,7 @@ fn keys_of(group: &str) -> Vec<(String, State)> {
             ("readers", Readers(2)),
             ("permits", Permits(2)),
         ],
+        "marker" => &[("marked", Free)],
         "waiters" => &[("awaited", Held), ("passed-on", Free)],
         "tickets" => &[("ticket", Held), ("reader-ticket", Readers(1)), ("permit-ticket", Permits(1))],
         "reruns" => &[("rerun-succeeded", Ran(Succeeded)), ("rerun-failed", Ran(Failed))],
