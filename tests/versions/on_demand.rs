@@ -7,7 +7,6 @@ use crate::PROCESSES;
 use crate::race::race;
 use crate::servers::Failure;
 use crate::servers::cluster::Cluster;
-use crate::servers::redis::{Redis, with_grace};
 
 /// The workers' long first hold starts the list within this time. A race alone may not: it can serve every call before
 /// one has waited long enough.
@@ -17,11 +16,7 @@ const LENGTH: Duration = Duration::from_secs(5);
 pub(crate) fn check(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     let cluster = (store == "redis").then(|| Cluster::start(1, false)).transpose()?;
     let url = match (&cluster, store) {
-        (Some(cluster), _) => {
-            // The previous release rejects the parameter that turns the grace period off, and a flush starts none.
-            Redis::send(cluster.nodes[0].endpoint.address(), &["FLUSHALL"])?;
-            with_grace(&cluster.url())
-        }
+        (Some(cluster), _) => cluster.url(),
         (None, "etcd") => url.to_owned(),
         (None, "zookeeper") => format!("{url}?fair=true"),
         _ => return Ok(()),
