@@ -1,10 +1,8 @@
-//! The previous release must neither list nor remove the grace period's marker.
+//! Each release notices a restart or a failover by the other's marker, which it neither lists nor removes.
 
 use std::path::Path;
+use std::thread::sleep;
 use std::time::Duration;
-
-use lockattr::Locker;
-use tokio::time::sleep;
 
 use crate::records::run_worker;
 use crate::servers::pair::Pair;
@@ -14,22 +12,34 @@ use crate::servers::{Failure, Server};
 /// For how long the replica may catch up, before a check and after it.
 const REPLICATION_TIME: Duration = Duration::from_secs(2);
 
-// The locker's connections need a thread while this one waits for a worker.
-#[tokio::main(worker_threads = 1)]
-pub(crate) async fn check(store: &str, old: &Path) -> Result<(), Failure> {
-    let lock = async |url: &str| Locker::connect(url).await?.lock("k").run(async |_| ()).await;
-    let sweep = |url: &str| match run_worker(old, [url, "", &format!("sweep {store}")])? {
-        report if report == "0 listed, 1 removed" => Ok(()),
-        report => Err(Failure::from(format!("{store}: beside a marker and one free key: {report}"))),
+pub(crate) fn check(store: &str, old: &Path, new: &Path) -> Result<(), Failure> {
+    for (direction, writer, reader) in [("upgrade", old, new), ("rollback", new, old)] {
+        check_reader(store, writer, reader).map_err(|error| format!("{store}, {direction}: {error}"))?;
+        println!("{store:<9} {direction}: the marker survived a sweep, and started a grace period");
+    }
+    Ok(())
+}
+
+fn expect(worker: &Path, url: &str, scenario: &str, expected: &str) -> Result<(), Failure> {
+    let report = run_worker(worker, [url, "k", scenario])?;
+    if report != expected {
+        return Err(format!("`{scenario}` printed `{report}` instead of `{expected}`").into());
+    }
+    Ok(())
+}
+
+fn check_reader(store: &str, writer: &Path, reader: &Path) -> Result<(), Failure> {
+    // The reader acquires nothing before the loss, since it would then write a marker itself.
+    let write_and_sweep = |url: &str| {
+        expect(writer, url, "lock once", "granted")?;
+        expect(reader, url, &format!("sweep {store}"), "0 listed, 1 removed")
     };
 
-    // The marker has survived if it shows the loss that follows.
     let (mut pair, mut server);
     let url = if store == "redis" {
         server = Server::start(Redis::default())?;
         let url = with_grace(&server.url());
-        lock(&url).await?;
-        sweep(&url)?;
+        write_and_sweep(&url)?;
         // Without a marker, the flush would keep a grace period from starting.
         Redis::send(server.endpoint.address(), &["SAVE"])?;
         server.kill()?;
@@ -42,17 +52,14 @@ pub(crate) async fn check(store: &str, old: &Path) -> Result<(), Failure> {
     } else {
         pair = if store == "postgres" { Pair::postgres()? } else { Pair::mysql()? };
         let url = pair.primary.url();
-        sleep(REPLICATION_TIME).await;
-        lock(&url).await?;
-        sweep(&url)?;
-        sleep(REPLICATION_TIME).await;
+        sleep(REPLICATION_TIME);
+        write_and_sweep(&url)?;
+        sleep(REPLICATION_TIME);
         pair.fail_over_in_place()?;
         url
     };
 
-    match lock(&format!("{url}{}lockattr_grace=3000", if url.contains('?') { '&' } else { '?' })).await {
-        Err(error) if error.to_string().contains("grace period") => println!("{store:<9} marker: ignored"),
-        other => return Err(format!("{store}: the marker is gone after a sweep: {other:?}").into()),
-    }
-    Ok(())
+    // A call fails instead of waiting this long.
+    let url = format!("{url}{}lockattr_grace=3000", if url.contains('?') { '&' } else { '?' });
+    expect(reader, &url, "lock once", "grace period")
 }
