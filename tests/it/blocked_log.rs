@@ -8,6 +8,7 @@ use std::time::Duration;
 use lockattr::store::{Fault, FaultStore, MemoryStore, Verb};
 use lockattr::{Guard, Locker};
 use tracing::Level;
+use tracing_subscriber::fmt::format::FmtSpan;
 
 const CHILD_ENV: &str = "LOCKATTR_TEST_BLOCKED_LOG";
 const EXPIRES: Duration = Duration::from_secs(3);
@@ -63,6 +64,50 @@ fn a_lock_is_renewed_while_its_body_holds_the_stream() {
         faults.calls(Verb::Renew)
     });
     assert_eq!(export.unwrap(), 4);
+}
+
+/// Logs to stderr with span events, and names the thread that writes each line.
+fn log_with_thread_names(level: Level) {
+    let log = tracing_subscriber::fmt().with_max_level(level).with_writer(io::stderr);
+    log.with_span_events(FmtSpan::FULL).with_thread_names(true).init();
+}
+
+#[tokio::test]
+async fn the_keeper_writes_no_span_event_of_a_campaign() {
+    if let Some(log) = stderr_of_child("the_keeper_writes_no_span_event_of_a_campaign") {
+        assert!(log.contains("lock acquired") && !log.contains("lockattr-keeper"), "{log}");
+        return;
+    }
+    log_with_thread_names(Level::TRACE);
+    let locker = Locker::new(MemoryStore::new());
+    let mut campaign = locker.lock("leader").campaign().unwrap();
+    campaign.changed().await.unwrap().unwrap();
+    drop(campaign);
+    locker.lock("leader").wait(Duration::from_secs(60)).await.unwrap().release().await.unwrap();
+}
+
+#[test]
+fn a_blocking_call_has_its_spans_on_its_own_thread() {
+    if let Some(log) = stderr_of_child("a_blocking_call_has_its_spans_on_its_own_thread") {
+        assert!(!log.contains("lockattr-keeper"), "{log}");
+        for key in ["run", "try", "free"] {
+            for span in ["lock.acquire", "lock.hold", "lock.release"] {
+                let span = format!(r#"{span}{{template="{key}""#);
+                assert!(log.contains(&span), "{span}: {log}");
+            }
+        }
+        let line = log.lines().find(|line| line.contains("in the body")).expect(&log);
+        assert!(line.contains("request:") && line.contains("lock.hold{"), "{line}");
+        return;
+    }
+    log_with_thread_names(Level::TRACE);
+    let locker = Locker::new(MemoryStore::new());
+    let blocking = locker.blocking();
+    let _span = tracing::info_span!("request").entered();
+    blocking.run(locker.lock("run"), |_| tracing::info!("in the body")).unwrap();
+    blocking.release(blocking.try_acquire(locker.lock("try")).unwrap()).unwrap();
+    blocking.release(blocking.acquire_if_free(locker.lock("free")).unwrap().unwrap()).unwrap();
+    locker.shutdown_blocking(Duration::ZERO).unwrap();
 }
 
 #[test]
