@@ -110,6 +110,43 @@ fn a_blocking_call_has_its_spans_on_its_own_thread() {
     locker.shutdown_blocking(Duration::ZERO).unwrap();
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn the_keeper_writes_no_warning_of_a_login() {
+    if let Some(log) = stderr_of_child("the_keeper_writes_no_warning_of_a_login") {
+        // The server may send a notice when it is stopped.
+        let (log, _) = log.split_once("the test has ended").expect(&log);
+        assert!(!log.contains("lockattr-keeper"), "{log}");
+        assert!(log.contains("a login to the database warned: invalid value for parameter"), "{log}");
+        let is_applications =
+            |line: &str| line.contains("sqlx::postgres::notice: invalid value for parameter");
+        assert!(log.lines().any(is_applications), "{log}");
+        return;
+    }
+    let server = crate::stores::postgres::server::Server::start(&[]);
+    server.execute("alter role postgres set default_text_search_config = 'missing'").await;
+    log_with_thread_names(Level::INFO);
+    // The keeper is the first to reach the driver's warning, which must stay enabled for the application's logins.
+    let locker = Locker::new(server.notifying_store().await);
+    let guard = locker.lock("k").await.unwrap();
+    // The listener logs in separately, and again after its connection has failed.
+    let mut last_pid = 0;
+    for _ in 0..2 {
+        let terminate = format!(
+            "select pid, pg_terminate_backend(pid) from pg_stat_activity where query like 'LISTEN %' and pid <> {last_pid}"
+        );
+        last_pid = loop {
+            assert!(locker.lock("k").wait(Duration::from_millis(100)).await.unwrap_err().is_busy());
+            if let Some(row) = server.execute(&terminate).await.first() {
+                break sqlx::Row::get::<i32, _>(row, 0);
+            }
+        };
+    }
+    guard.release().await.unwrap();
+    lockattr::flush().await;
+    tracing::info!("the test has ended");
+}
+
 #[test]
 fn lines_beyond_the_queue_are_counted() {
     const LOCKS: usize = 5_000;

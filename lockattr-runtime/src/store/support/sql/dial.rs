@@ -2,6 +2,7 @@
 //! long, each address is tried beside it.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use sqlx::{Connection as _, Error};
@@ -9,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::driver::{Options, SqlDriver};
+use super::login_log::relay_warnings;
 use crate::store::support::dns;
 
 /// The default timeout for one host. It allows for a login over TLS, which takes up to nine round trips.
@@ -92,7 +94,7 @@ pub(super) async fn connect<DB: SqlDriver>(
 }
 
 async fn log_in<DB: SqlDriver>(options: Options<DB>, must_be_writable: bool) -> Login<DB> {
-    let mut connection = DB::Connection::connect_with(&options).await?;
+    let mut connection = relay_warnings(pin!(DB::Connection::connect_with(&options))).await?;
     if let Some(setup) = DB::SESSION_SETUP
         && let Err(error) = DB::fetch(&mut connection, setup.to_owned()).await
         && !error.as_database_error().is_some_and(DB::is_harmless_setup_error)
