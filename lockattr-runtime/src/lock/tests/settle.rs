@@ -312,3 +312,15 @@ async fn a_run_that_is_cut_off_before_an_exit_reads_as_failed_and_not_as_crashed
         assert_eq!(job.await.is_ok(), rerun_failed);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_whose_body_never_ran_is_no_usual_hold() {
+    let (locker, _) = locker();
+    let request = locker.lock_many(["a", "z"]).reentrant(true);
+    let blocker = locker.lock("z").await.expect("it is free");
+    let rejected = locker.lock("a").run(async |_| Box::pin(hang(request.clone())).await);
+    assert!(rejected.await.expect("it is free").is_err_and(|error| error.is_busy()));
+    blocker.release().await.expect("it was ours");
+    cancel_after(MILLI, hang(request)).await;
+    assert_settles(&locker, "z", SECOND).await;
+}
