@@ -53,7 +53,7 @@ async fn run_child(test: &str) -> Exit {
     let record = Locker::new(open_store(directory.path()).await).inspect("k").await.unwrap();
     let is_key_held = record.is_some_and(|record| match record.state {
         // The store frees a settling key by itself.
-        RecordState::Held { holder, .. } => !holder.label.ends_with("[lockattr: cancelled]"),
+        RecordState::Held { holder, .. } => !holder.is_settling(),
         _ => false,
     });
     Exit { is_key_held }

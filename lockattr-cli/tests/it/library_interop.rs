@@ -1,6 +1,8 @@
 //! The library and the CLI share one key space.
 
+use std::future::pending;
 use std::path::Path;
+use std::time::Duration;
 
 use lockattr::store::SqliteStore;
 use lockattr::{LockError, Locker, distributed_lock};
@@ -28,6 +30,20 @@ async fn a_locked_function_and_the_cli_exclude_each_other() {
     assert!(error.is_busy() && error.to_string().contains(&running.id().to_string()), "{error}");
     terminate(running);
     nightly(&locker, async || ()).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_cli_shows_a_settling_key_and_waits_for_it() {
+    let user = User::new();
+    assert!(user.lockattr("list").status().unwrap().success());
+    let locker = Locker::new(SqliteStore::open(user.file(STORE_FILE)).await.unwrap());
+    let call = locker.lock("nightly").max_hold(Duration::from_secs(3)).run(async |_| pending::<()>().await);
+    assert!(call.await.unwrap_err().is_lost());
+    locker.flush().await;
+
+    let shown = output_text(&user.lockattr("show nightly").output().unwrap());
+    assert!(shown.contains("nightly is settling") && !shown.contains("break"), "{shown}");
+    assert!(user.lockattr("run --nonblock --key nightly -- true").status().unwrap().success());
 }
 
 #[test]

@@ -30,8 +30,9 @@ impl Holder {
         Self::new(self.host.clone(), self.pid, self.label.clone() + SETTLING_NOTE)
     }
 
-    /// Whether the holder's body was cut off, so that nobody works under its lease.
-    pub(crate) fn is_settling(&self) -> bool {
+    /// Returns `true` if the holder's call was cancelled, so that its key only [settles](crate::OnCancel::Settle).
+    #[must_use]
+    pub fn is_settling(&self) -> bool {
         self.label.ends_with(SETTLING_NOTE)
     }
 }
