@@ -37,6 +37,8 @@ async fn siblings_run_one_after_another() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sibling_is_busy_after_its_wait() {
+    let log = super::log::Log::default();
+    let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true);
     for wait in [Duration::ZERO, SECOND / 2] {
@@ -44,6 +46,7 @@ async fn a_sibling_is_busy_after_its_wait() {
             let ((), second) =
                 tokio::join!(biased; child(&request), request.clone().wait(wait).run(async |_| ()));
             let error = second.expect_err("the first has its turn");
+            assert!(crate::lock::check_skip(&error) && log.text().contains("the work may not be done"));
             assert!(matches!(error, LockError::Busy { waited, .. } if waited == wait), "{error:?}");
             assert!(
                 error.to_string().ends_with("increase `wait`, or await such calls one at a time"),
