@@ -4,41 +4,53 @@
 //! would, so that a much-used key does not collect thousands.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::acquisition::Acquisition;
 use crate::held::MAX_SETTLING_TIME;
 use crate::lease::Mode;
+use crate::lock::state::retry::jittered_backoff;
+use crate::time::Moment;
 
-/// Ends a call on a key whose holders are cut off one after another.
-const MAX_WAITS: u8 = 3;
-/// Each further wait lasts at least this much longer. The lease may have ended, with its release still on the way.
-const WAIT_STEP: Duration = Duration::from_millis(50);
+/// The key may be free early: another permit may return, or an operator may break it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A call's wait for settling keys.
+pub(super) struct SettlingWait {
+    _counted: Arc<()>,
+    /// Ends a call on a key whose holders are cut off one after another.
+    deadline: Moment,
+    polls: u32,
+}
 
 impl Acquisition<'_> {
     /// Returns whether the call has waited, and so makes another attempt.
     pub(super) async fn wait_if_settling(&mut self) -> bool {
         let inner = &*self.locker.inner;
         let Some((index, blocker)) = &self.history.blocked_by else { return false };
-        if !blocker.holder.as_ref().is_some_and(|holder| holder.is_settling())
-            || self.waits_for_settling == MAX_WAITS
-        {
+        if !blocker.holder.as_ref().is_some_and(|holder| holder.is_settling()) {
             return false;
         }
-        let limit = match self.request.mode {
-            Mode::Exclusive => 1,
-            Mode::Permits(permits) => permits.get(),
-            Mode::Shared => u32::MAX,
-        };
-        let Some(_counted) = inner.settling_waiters.try_add(&self.request.store_keys[*index], limit) else {
-            return false;
-        };
+        let now = inner.env.now();
+        if self.settling_wait.is_none() {
+            let limit = match self.request.mode {
+                Mode::Exclusive => 1,
+                Mode::Permits(permits) => permits.get(),
+                Mode::Shared => u32::MAX,
+            };
+            let deadline = now + MAX_SETTLING_TIME + POLL_INTERVAL;
+            let counted = inner.settling_waiters.try_add(&self.request.store_keys[*index], limit);
+            self.settling_wait =
+                counted.map(|counted| Box::new(SettlingWait { _counted: counted, deadline, polls: 0 }));
+        }
+        let Some(wait) = self.settling_wait.as_mut().filter(|wait| now < wait.deadline) else { return false };
 
-        // The holder's release cancels the lock delay.
-        let left = inner.env.now().until(blocker.ends_at).saturating_sub(self.request.lock_delay);
-        let time = left.clamp(WAIT_STEP * self.waits_for_settling.into(), MAX_SETTLING_TIME);
-        self.waits_for_settling += 1;
-        let until = inner.env.now() + time;
+        // The holder's release cancels the lock delay, but it may be late, or never come.
+        let left = now.until(blocker.ends_at).saturating_sub(self.request.lock_delay);
+        let delay = if left.is_zero() { jittered_backoff(wait.polls, inner.env.random()) } else { left };
+        wait.polls += u32::from(left.is_zero());
+        let until = now + delay.min(POLL_INTERVAL);
         loop {
             // Subscribe before the check, or a shutdown between the two would leave this call asleep.
             let closed = pin!(inner.closed.notified());

@@ -71,6 +71,35 @@ async fn a_writer_does_not_wait_while_another_permit_is_in_use() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_takes_another_permit_that_returns_meanwhile() {
+    let (locker, _) = locker();
+    let permit = locker.lock("k").permits(2);
+    let ((), guard) = tokio::join!(cut_off(permit.clone()), permit.clone().acquire());
+    let started = Instant::now();
+    let (result, ()) = tokio::join!(permit.acquire(), async {
+        sleep(SECOND / 2).await;
+        drop(guard);
+    });
+    assert!(result.is_ok() && started.elapsed() < 2 * SECOND, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_delay_applies_only_if_the_release_never_comes() {
+    for (has_exited, delay, expected) in [(false, 15, Some(3)), (true, 2, Some(5)), (true, 15, None)] {
+        let (lockers, store) = two_lockers();
+        let [one, other] = lockers.map(|locker| locker.lock_delay(delay * SECOND));
+        cut_off(one.lock("k")).await;
+        one.flush().await;
+        if has_exited {
+            store.faults().always(Verb::Release, Fault::Hang);
+        }
+        let started = Instant::now();
+        let took = other.lock("k").await.ok().map(|_guard| started.elapsed().as_secs());
+        assert_eq!(took, expected, "{has_exited}, {delay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_holder_that_has_exited_is_not_reported_as_crashed() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
@@ -125,5 +154,5 @@ async fn a_retry_is_not_woken_by_the_releases_of_other_keys() {
     };
     let retries: tokio::task::JoinSet<_> = (0..500).map(|index| retry(locker.clone(), index)).collect();
     let most = retries.join_all().await.into_iter().max();
-    assert!(most < Some(20), "{most:?}");
+    assert!(most < Some(30), "{most:?}");
 }
