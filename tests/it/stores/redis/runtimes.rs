@@ -118,9 +118,11 @@ fn a_key_can_be_acquired_at_once_after_its_guard_or_call_is_dropped() {
     let runtime = runtime(2);
     let locker = Locker::new(runtime.block_on(server.store()));
     let work = async move {
+        // One call site, whose short usual hold lets the key settle briefly.
+        let request = locker.lock("job");
         for _ in 0..200 {
-            drop(locker.lock("job").acquire().await?);
-            let call = locker.lock("job").run(async |_| std::future::pending::<()>().await);
+            drop(request.clone().acquire().await?);
+            let call = request.clone().run(async |_| std::future::pending::<()>().await);
             tokio::time::timeout(Duration::from_millis(2), call).await.unwrap_err();
         }
         Ok(())
