@@ -333,7 +333,8 @@ impl Oracle {
     }
 
     fn should_falsify_response(&self) -> bool {
-        self.bug == Some(InjectedBug::FalseResponses) && self.request_count().is_multiple_of(3)
+        // In pairs, because a waiter polls too often for one false response to leave a key idle.
+        self.bug == Some(InjectedBug::FalseResponses) && self.request_count() % 6 < 2
     }
 
     /// Frees a key, whoever holds it. Only a flawed store does this.
