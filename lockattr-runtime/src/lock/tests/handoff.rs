@@ -230,20 +230,22 @@ async fn an_abandoned_handoff_is_released_if_the_next_waiter_is_incompatible() {
 async fn queued_guard_with_token_block(locker: &Locker, behind: usize) -> (Guard, Vec<Waiter>) {
     let (first, mut waiters) =
         guard_with_token_block(locker, vec![waiting_request(locker); behind + 1]).await;
+    // The next block then starts at the store's clock.
+    tokio::time::sleep(Duration::from_millis(1)).await;
     first.release().await.expect("it was ours");
     (waiters.remove(0).await.expect("no panic").expect("it waits"), waiters)
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_a_recent_grant_is_handed_off() {
-    let (locker, store) = faulty_locker();
+    let (locker, _) = locker();
     let (mut guard, waiters) = queued_guard_with_token_block(&locker, 2).await;
-    let before = store.faults().calls(Verb::Release);
-    for (waiter, releases) in waiters.into_iter().zip([0, 1]) {
+    for (waiter, is_handed_off) in waiters.into_iter().zip([true, false]) {
         tokio::time::sleep(Duration::from_millis(60)).await;
+        let token = guard.token().get();
         guard.release().await.expect("it was ours");
-        assert_eq!(store.faults().calls(Verb::Release), before + releases);
         guard = waiter.await.expect("no panic").expect("it waits");
+        assert_eq!(guard.token().get() == token + 1, is_handed_off);
     }
 }
 

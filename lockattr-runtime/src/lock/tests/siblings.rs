@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use super::log::Log;
 use super::*;
 use crate::LockBuilder;
 
@@ -37,7 +38,7 @@ async fn siblings_run_one_after_another() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sibling_is_busy_after_its_wait() {
-    let log = super::log::Log::default();
+    let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
     let request = locker.lock("k").reentrant(true);
