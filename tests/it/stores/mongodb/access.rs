@@ -436,10 +436,11 @@ async fn a_server_outside_a_replica_set_is_used_and_reported() {
 }
 
 #[tokio::test]
-async fn the_store_can_use_the_applications_client() {
+async fn the_store_can_use_the_applications_settings() {
     let server = Server::start();
-    let client = Client::with_uri_str(server.url().replace("/?", "/app?")).await.unwrap();
-    let store = MongoDbOptions::new().collection("locks").from_client(&client);
+    let settings = ClientOptions::parse(server.url().replace("/?", "/app?")).await.unwrap();
+    let client = Client::with_options(settings.clone()).unwrap();
+    let store = MongoDbOptions::new().collection("locks").open(settings);
     call_every_method(&store).await.unwrap_or_else(|error| panic!("{}", error_cause(&error)));
     store.acquire_one(&lease("job")).await.unwrap();
     let found = client.database("app").collection::<Document>("locks").find_one(doc! {"_id": "job"}).await;

@@ -5,7 +5,6 @@ mod faults;
 mod managed;
 mod recovery;
 mod round_trips;
-mod runtimes;
 pub(crate) mod server;
 mod step_down;
 mod topologies;

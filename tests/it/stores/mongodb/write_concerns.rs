@@ -39,18 +39,16 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    /// For each query string, a locker with the store's own client, and one with the application's.
+    /// A locker for each query string.
     pub(super) async fn open_all(hosts: impl std::fmt::Display, queries: &[&str]) -> Vec<Self> {
         let mut all = Vec::new();
         for query in queries {
-            for is_from_client in [false, true] {
-                all.push(Self::open(&format!("mongodb://{hosts}/app?{query}"), is_from_client).await);
-            }
+            all.push(Self::open(&format!("mongodb://{hosts}/app?{query}")).await);
         }
         all
     }
 
-    async fn open(url: &str, is_from_client: bool) -> Self {
+    async fn open(url: &str) -> Self {
         let sent = Arc::<Mutex<BTreeSet<_>>>::default();
         let recorded = Arc::clone(&sent);
         let mut settings = ClientOptions::parse(url).await.unwrap();
@@ -60,12 +58,7 @@ impl Watched {
             }
         }));
 
-        let store = if is_from_client {
-            MongoDbOptions::new().from_client(&Client::with_options(settings).unwrap())
-        } else {
-            MongoDbOptions::new().open(settings)
-        };
-        Self { name: format!("{url}, from_client: {is_from_client}"), locker: Locker::new(store), sent }
+        Self { name: url.to_owned(), locker: Locker::new(MongoDbOptions::new().open(settings)), sent }
     }
 
     fn lock(&self) -> LockBuilder {
@@ -118,7 +111,7 @@ async fn a_standalone_server_gets_w_1_until_it_becomes_a_replica_set() {
     // A server that the driver knows is usable even if the time for selecting one is over.
     Watched::expect_all(&Watched::open_all(address, &["serverSelectionTimeoutMS=0"]).await, ONE).await;
 
-    let holder = Watched::open(&format!("mongodb://{address}/app"), false).await.locker;
+    let holder = Watched::open(&format!("mongodb://{address}/app")).await.locker;
     let guard = holder.lock("held").expires(10 * TTL).wait(TTL).acquire().await.unwrap();
     server.kill().unwrap();
     // The application's clients run on this thread, so they must be able to notice the restart.
@@ -162,7 +155,7 @@ async fn count_heartbeats(address: SocketAddr) -> (MongoDbStore, Arc<AtomicUsize
     settings.sdam_event_handler = Some(EventHandler::callback(move |event| {
         counted.fetch_add(matches!(event, SdamEvent::ServerHeartbeatStarted(_)).into(), Ordering::Relaxed);
     }));
-    (MongoDbOptions::new().from_client(&Client::with_options(settings).unwrap()), heartbeats)
+    (MongoDbOptions::new().open(settings), heartbeats)
 }
 
 /// With the driver's `tracing-unstable`, each selection that waits is also logged.
@@ -182,46 +175,6 @@ async fn no_selection_waits_for_a_known_standalone_server() {
     assert!(heartbeats.load(Ordering::Relaxed) <= before + 1, "{before}, then {heartbeats:?}");
 }
 
-/// Otherwise a lock would have half as much time for the application's busy pool.
-#[tokio::test]
-async fn a_request_to_a_standalone_server_waits_for_the_pool_only_once() {
-    let server = Server::start(MongoDb::standalone(&["--setParameter", "enableTestCommands=1"])).unwrap();
-    let checkouts = watch::Sender::new(0);
-    let counted = checkouts.clone();
-    let mut settings = ClientOptions::parse(format!("{}&maxPoolSize=1", server.url())).await.unwrap();
-    settings.cmap_event_handler = Some(EventHandler::callback(move |event| {
-        counted.send_modify(|count| {
-            *count += u32::from(matches!(event, CmapEvent::ConnectionCheckoutStarted(_)));
-        });
-    }));
-    let client = Client::with_options(settings).unwrap();
-    let store = MongoDbOptions::new().from_client(&client);
-    eventually(async || store.inspect("job").await).await;
-    checkouts.send_replace(0);
-
-    let admin = client.database("admin");
-    let occupy = |secs: u32| admin.run_command(doc! {"sleep": 1, "lock": "none", "secs": secs}).into_future();
-    let started = async |count| drop(checkouts.subscribe().wait_for(|now| *now >= count).await);
-    let request = async {
-        started(1).await;
-        store.inspect("job").await.unwrap();
-    };
-    // The application takes the only connection, and asks for it again behind the store's probe and request.
-    let application = async {
-        let again = async {
-            timeout(Duration::from_secs(2), started(3)).await.ok();
-            // The driver reports a checkout before it queues it, and the keeper may be preempted in between.
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            occupy(60).await
-        };
-        tokio::join!(occupy(3), again)
-    };
-    tokio::select! {
-        () = request => {}
-        responses = application => panic!("{responses:?}"),
-    }
-}
-
 /// A checkout that is abandoned uses up a turn of the pool, which then leaves a free connection idle.
 #[tokio::test]
 async fn a_burst_on_a_small_pool_abandons_no_checkout() {
@@ -237,7 +190,7 @@ async fn a_burst_on_a_small_pool_abandons_no_checkout() {
             CmapEvent::ConnectionCheckedOut(_) => counted.send_modify(|count| *count -= 1),
             _ => {}
         }));
-        let locker = Locker::new(MongoDbOptions::new().from_client(&Client::with_options(settings).unwrap()));
+        let locker = Locker::new(MongoDbOptions::new().open(settings));
 
         let call = |n: u32| locker.lock(format!("{size}:{n}")).read(n < 4).wait(TTL).run(async |_| ());
         try_join_all((0..8).map(call)).await.unwrap();

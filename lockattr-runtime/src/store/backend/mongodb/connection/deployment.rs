@@ -44,7 +44,7 @@ impl Deployment {
     }
 }
 
-/// Only a selection predicate can see the servers of the application's own client.
+/// A selection predicate sees the servers that the client knows at this moment.
 async fn is_standalone(client: &Client) -> Result<bool> {
     let found = Arc::new(OnceLock::new());
     let seen = Arc::clone(&found);

@@ -58,7 +58,7 @@ impl Connection {
     /// Spawns a task that replaces the client `stalled` if it stays unresponsive while a new client works. Does nothing
     /// if such a task is already running. Must run on the keeper.
     pub(super) fn spawn_client_replacement(self: &Arc<Self>, stalled: &Arc<CachedClient>) {
-        if !self.clients.is_current_and_store_owned(stalled) {
+        if !self.clients.is_current(stalled) {
             return;
         }
         let Ok(mut last) = Arc::clone(&self.last_replaced_silence).try_lock_owned() else { return };
