@@ -43,7 +43,7 @@ async fn a_body_that_is_dropped_early_settles_for_twice_the_usual_hold_of_its_ow
         for (request, usual, kept) in sites.clone() {
             let body = async |_| {
                 if usual > 0 {
-                    sleep(usual * MILLI).await
+                    sleep(usual * MILLI).await;
                 }
             };
             request.clone().run(body).await.expect("it is free");

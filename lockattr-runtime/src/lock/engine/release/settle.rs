@@ -5,6 +5,7 @@
 
 use super::pending::PendingRelease;
 use super::request::request_release;
+use crate::error::StoreError;
 use crate::lease::Released;
 use crate::lock::engine::inner::LockerInner;
 use crate::lock::state::retry::jittered_backoff;
@@ -24,7 +25,7 @@ pub(super) async fn finish_settling(inner: &LockerInner, pending: &mut PendingRe
         let leases = pending.leases.iter().map(|lease| lease.clone_settling_for(time)).collect();
         let response = request_release(inner, pending, leases, None).await;
         // A lease that the store may have shortened can expire before its release, which is then no loss.
-        if response.as_ref().map_or_else(|error| error.is_unknown(), |found| *found == Released::Released) {
+        if response.as_ref().map_or_else(StoreError::is_unknown, |found| *found == Released::Released) {
             pending.sent_count += 1;
         }
         let Err(error) = response else {
