@@ -1,14 +1,15 @@
 //! A server that restarts without its last grants. The grace period must stop their holders before anybody else starts.
 
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use lockattr::store::custom::{
     AcquireRequest, Acquired, Feature, Lease, Moment, ReleaseRequest, Released, Renewed, Store, StoreInfo,
 };
 use lockattr::store::{MemoryStore, StoreError};
-use lockattr::{Held, LockError, Locker, SimMachine};
+use lockattr::{Guard, Held, LockBuilder, LockError, Locker, LossCause, SimMachine};
 use lockattr_runtime::store::{Occasion, ServerMonitor, StoreExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -28,6 +29,9 @@ struct ServerState {
     /// When a client first checked the server after its last restart.
     noticed_at: Option<Instant>,
     grants: Vec<(Instant, Lease)>,
+    /// The keys of the renewals that were sent.
+    renewals: Vec<Arc<str>>,
+    ignores_renewals: bool,
 }
 
 /// One process's connection to the server.
@@ -91,6 +95,10 @@ impl Store for Link {
     }
 
     async fn renew(&self, lease: &Lease) -> Result<Renewed, StoreError> {
+        self.server.lock().unwrap().renewals.push(Arc::clone(&lease.key));
+        if self.server.lock().unwrap().ignores_renewals {
+            pending::<()>().await;
+        }
         self.send(self.store.renew(lease)).await
     }
 
@@ -125,6 +133,12 @@ impl ServerMonitor for Link {
 
     fn changed_at(&self) -> Moment {
         self.last_check.lock().unwrap().map(|check| check.changed_at).unwrap_or_default()
+    }
+
+    fn time_to_confirm(&self, _: &Lease, confirmed_at: Moment) -> Option<Duration> {
+        let check = (*self.last_check.lock().unwrap())?;
+        Some(check.grace_end - Instant::now())
+            .filter(|left| confirmed_at < check.changed_at && !left.is_zero())
     }
 }
 
@@ -233,4 +247,111 @@ fn holders_of_forgotten_grants_stop_before_others_start() {
 #[test]
 fn without_the_grace_period_forgotten_grants_overlap() {
     assert!(simulate(false).0 > 0);
+}
+
+/// One process, whose leases are so long that no regular renewal is due.
+struct Process {
+    link: Link,
+    locker: Locker,
+}
+
+impl Process {
+    const TTL: Duration = Duration::from_secs(3600);
+
+    fn start() -> Self {
+        let (store, machine) = (StoreClock::new().new_store(), SimMachine::new(1));
+        let link =
+            Link { store, server: Arc::default(), machine, has_grace: true, last_check: Arc::default() };
+        Self { locker: Locker::simulated(link.clone(), &link.machine), link }
+    }
+
+    async fn hold(&self, request: LockBuilder) -> Guard {
+        request.expires(Self::TTL).wait(GRACE * 2).acquire().await.unwrap()
+    }
+
+    /// Holds the keys from "0" up, in that order and a hundred at a time.
+    async fn hold_keys(&self, count: usize) -> Vec<Guard> {
+        let mut guards = Vec::new();
+        for first in (0..count).step_by(100) {
+            let calls = (first..first + 100).map(|key| self.hold(self.locker.lock(key.to_string())));
+            guards.extend(join_all(calls).await);
+        }
+        guards
+    }
+
+    /// Restarts the server, and returns at the end of the grace period, which another process starts at once.
+    async fn restart(&self, is_durable: bool) {
+        let grants = {
+            let mut server = self.link.server.lock().unwrap();
+            server.restarts += 1;
+            server.noticed_at = Some(Instant::now());
+            server.renewals.clear();
+            server.grants.clone()
+        };
+        for (_, lease) in grants.iter().filter(|_| !is_durable) {
+            self.link.store.release_one(lease, None).await.unwrap();
+        }
+        sleep(GRACE).await;
+    }
+}
+
+fn count_lost(guards: &[Guard], expected: LossCause) -> usize {
+    let is_lost =
+        |guard: &&Guard| matches!(guard.check(), Err(LockError::Lost { cause, .. }) if cause == expected);
+    guards.iter().filter(is_lost).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_find_thousands_of_lost_leases_within_the_grace_period() {
+    let process = Process::start();
+    let guards = process.hold_keys(2000).await;
+    process.restart(false).await;
+    assert_eq!(count_lost(&guards, LossCause::NotOurs), guards.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_thousand_locks_survive_a_durable_restart() {
+    let process = Process::start();
+    let guards = process.hold_keys(10_000).await;
+    process.restart(true).await;
+    sleep(GRACE).await;
+    assert_eq!(guards.iter().filter(|guard| guard.is_held()).count(), guards.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_grants_are_renewed_first() {
+    let process = Process::start();
+    let _guards = process.hold_keys(500).await;
+    process.restart(true).await;
+    let renewals = process.link.server.lock().unwrap().renewals.clone();
+    let hundreds: Vec<_> = renewals.iter().map(|key| key.parse::<usize>().unwrap() / 100).collect();
+    assert!(
+        hundreds.len() == 500 && hundreds.is_sorted_by(|earlier, later| earlier >= later),
+        "{hundreds:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hold_that_is_unconfirmed_when_the_grace_period_ends_is_lost() {
+    let process = Process::start();
+    let locker = &process.locker;
+    let mut guards = process.hold_keys(100).await;
+    guards.push(process.hold(locker.lock_many(["first", "last"])).await);
+    guards.push(process.hold(locker.lock("rows").read(true)).await);
+    guards.push(process.hold(locker.lock("slots").permits(PERMITS)).await);
+    // Nothing polls this body or asks for its status, so the keeper must wake it.
+    let is_running = Arc::new(());
+    let (request, body) = (locker.lock("idle").expires(Process::TTL), Arc::clone(&is_running));
+    let call = tokio::spawn(request.run(async move |_| {
+        let _body = body;
+        pending::<()>().await;
+    }));
+    sleep(Duration::from_secs(1)).await;
+
+    process.link.server.lock().unwrap().ignores_renewals = true;
+    process.restart(true).await;
+    assert_eq!(Arc::strong_count(&is_running), 1);
+    let error = call.await.unwrap().unwrap_err();
+    assert!(matches!(error, LockError::Lost { cause: LossCause::Unconfirmed, .. }), "{error}");
+    assert_eq!(count_lost(&guards, LossCause::Unconfirmed), guards.len());
 }

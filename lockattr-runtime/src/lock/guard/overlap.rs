@@ -116,7 +116,7 @@ fn excludes_others(hold: &HeldState) -> bool {
 fn known_loss(hold: &HeldState) -> Option<LossCause> {
     // The status is not refreshed, so that a loss is still logged as one that came after the body.
     match hold.cached_status() {
-        Status::Lost(LossCause::NotOurs) => Some(LossCause::NotOurs),
+        Status::Lost(cause @ (LossCause::NotOurs | LossCause::Unconfirmed)) => Some(cause),
         _ if excludes_others(hold) => None,
         Status::Lost(cause) => Some(cause),
         Status::Held | Status::Closed => Some(LossCause::Expired),

@@ -24,6 +24,8 @@ use crate::time::{Moment, saturating_micros};
 pub(crate) const MIN_CONCURRENCY_LIMIT: u64 = 16;
 /// Latency may rise by up to this much without being taken as a sign that requests are queueing in the store.
 const LATENCY_INCREASE_TOLERANCE: Duration = Duration::from_millis(25);
+/// Replaces that for a backlog that has only seconds. Jitter must not keep its limit at the minimum.
+const URGENT_LATENCY_INCREASE_TOLERANCE: Duration = Duration::from_millis(250);
 /// The store is overloaded if sending all queued renewals would take more than `1 / MAX_BACKLOG_DIVISOR` of the time
 /// between two renewals of a lease.
 const MAX_BACKLOG_DIVISOR: u64 = 16;
@@ -112,6 +114,7 @@ pub(crate) struct LimiterPermit<'a> {
     /// Notified when the request leaves the queue. `None` if it never had to wait.
     pub(crate) ready: Option<Arc<Notify>>,
     keys_completed_at_start: u64,
+    latency_tolerance: Duration,
     has_succeeded: bool,
 }
 
@@ -139,6 +142,7 @@ impl AdaptiveLimiter {
             cost,
             ready,
             keys_completed_at_start: state.keys_completed,
+            latency_tolerance: LATENCY_INCREASE_TOLERANCE,
             has_succeeded: false,
         }
     }
@@ -191,12 +195,12 @@ impl State {
         }
     }
 
-    fn adjust_limit(&mut self, cost: RequestLoadAndDeadlines, latency: Duration) {
+    fn adjust_limit(&mut self, cost: RequestLoadAndDeadlines, latency: Duration, tolerance: Duration) {
         self.latency = latency;
         // At the minimum concurrency limit, latency is due to the network rather than to load. It replaces the baseline
         // even if it is higher, because the network may have become slower.
         self.base_latency = if self.limit_above_min == 0 { latency } else { self.base_latency.min(latency) };
-        let target = self.base_latency * 3 / 2 + LATENCY_INCREASE_TOLERANCE.min(cost.timeout / 8);
+        let target = self.base_latency * 3 / 2 + tolerance.min(cost.timeout / 8);
         // Lower the limit if latency exceeds the target, or is more than halfway from the baseline to the timeout.
         if latency > target.min((self.base_latency + cost.timeout) / 2) {
             self.limit_above_min = self.limit_above_min.saturating_sub(cost.keys);
@@ -238,6 +242,11 @@ impl LimiterPermit<'_> {
         self
     }
 
+    /// Lets this request's response raise the concurrency limit despite a higher latency.
+    pub(crate) fn mark_urgent(&mut self) {
+        self.latency_tolerance = URGENT_LATENCY_INCREASE_TOLERANCE;
+    }
+
     /// Records the successful response to the request that was sent at `sent`.
     pub(crate) fn record_success(mut self, sent: Moment, now: Moment) {
         self.has_succeeded = true;
@@ -248,7 +257,7 @@ impl LimiterPermit<'_> {
             let keys: u64 = state.in_flight.drain(..=position).map(|(_, keys)| keys).sum();
             state.keys_in_flight -= keys;
         }
-        state.adjust_limit(self.cost, now.since(sent));
+        state.adjust_limit(self.cost, now.since(sent), self.latency_tolerance);
         state.last_response = now;
         state.keys_completed += self.cost.keys;
         if sent >= state.round_started {

@@ -50,6 +50,10 @@ pub trait ServerMonitor: fmt::Debug + Send + Sync {
 
     /// When a check last found that a server may have lost leases.
     fn changed_at(&self) -> Moment;
+
+    /// What is left of a grace period that a check has found on a server of `lease` since `confirmed_at`. `None` if none
+    /// is known to be running.
+    fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration>;
 }
 
 /// Awaits the `response` to `request`, unless a server of its leases is in a grace period.

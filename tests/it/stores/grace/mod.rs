@@ -11,7 +11,7 @@ mod relay;
 use std::time::Duration;
 
 use lockattr::store::custom::Store;
-use lockattr::{Guard, LockBuilder, LockError, Locker};
+use lockattr::{Guard, LockBuilder, LockError, Locker, LossCause};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -101,6 +101,14 @@ impl Holders {
 
     async fn assert_stopped_before(&self, rival: &Locker) {
         assert_eq!(self.count_overlaps(rival).await, 0);
+    }
+
+    async fn assert_lost_as_unconfirmed(&self) {
+        wait_until(async || self.0.iter().all(|(_, guard)| !guard.is_held())).await;
+        for (key, guard) in &self.0 {
+            let error = guard.check().unwrap_err();
+            assert!(matches!(error, LockError::Lost { cause: LossCause::Unconfirmed, .. }), "{key}: {error}");
+        }
     }
 
     async fn assert_kept_against(&self, rival: &Locker) {

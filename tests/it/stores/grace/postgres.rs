@@ -63,6 +63,21 @@ async fn holders_stop_before_a_promoted_standby_grants_their_keys() {
 }
 
 #[tokio::test]
+async fn holders_stop_if_a_promoted_standby_rejects_their_renewals() {
+    let mut pair = start_pair().await;
+    let holders = Holders::of_each_kind(&connect(&url_of_both(&pair)).await).await;
+    let constraint =
+        "alter table lockattr_lock add constraint only_marker check (lock_key like E'\\x01%') not valid";
+    assert!(has_row(&pair.primary, &format!("{constraint}; select 1")).await);
+    wait_until(async || {
+        has_row(&pair.replica, "select from pg_constraint where conname = 'only_marker'").await
+    })
+    .await;
+    pair.fail_over().unwrap();
+    holders.assert_lost_as_unconfirmed().await;
+}
+
+#[tokio::test]
 async fn operators_neither_wait_nor_meet_the_marker() {
     let mut pair = start_pair().await;
     let store = PostgresStore::connect(&pair.primary.url()).await.unwrap();

@@ -163,6 +163,34 @@ async fn a_quorum_is_protected_if_all_of_its_servers_crash() {
     holders.assert_stopped_before(&connect(&url).await).await;
 }
 
+/// A server that responds to checks, and rejects every renewal.
+fn only_marker() -> Redis {
+    Redis::with(&["--user", "default", "on", "nopass", "~*server", "&*", "+@all"])
+}
+
+#[tokio::test]
+async fn holders_stop_if_a_restarted_server_rejects_their_renewals() {
+    let mut server = start();
+    let holders = Holders::of_each_kind(&connect(&server.url()).await).await;
+    crash(&mut server, only_marker());
+    holders.assert_lost_as_unconfirmed().await;
+}
+
+#[tokio::test]
+async fn holders_stop_if_a_restarted_majority_rejects_their_renewals() {
+    let mut servers = [(); 3].map(|()| start());
+    let url = format!("quorum:{}", servers.each_ref().map(Server::url).join(" "));
+    let holders = Holders::exclusive(&connect(&url).await).await;
+    // Stop both first, or the second could confirm the leases after the first has restarted.
+    for server in &mut servers[..2] {
+        server.kill().unwrap();
+    }
+    for server in &mut servers[..2] {
+        server.restart_as(only_marker()).unwrap();
+    }
+    holders.assert_lost_as_unconfirmed().await;
+}
+
 #[tokio::test]
 async fn a_minority_of_a_quorum_in_its_grace_period_delays_nobody() {
     let servers = [start(), start(), Server::start(Redis::default()).unwrap()];
@@ -237,6 +265,19 @@ mod slow {
         tokio::time::sleep(Duration::from_secs(6)).await;
         relay.switch_to(new.endpoint.address());
         holders.assert_stopped_before(&connect(&url).await).await;
+    }
+
+    #[tokio::test]
+    async fn ten_thousand_locks_survive_a_durable_restart() {
+        let durable = || Redis::with(&["--appendonly", "yes"]);
+        let mut server = Server::start(durable()).unwrap();
+        let (locker, mut guards) = (connect(&server.url()).await, Vec::new());
+        for number in 0..10_000 {
+            guards.push(locker.lock(format!("k{number}")).expires(TTL).acquire().await.unwrap());
+        }
+        crash(&mut server, durable());
+        connect(&server.url()).await.lock("other").wait(PATIENCE).run(async |_| ()).await.unwrap();
+        assert_eq!(guards.iter().filter(|guard| guard.is_held()).count(), guards.len());
     }
 
     #[tokio::test]

@@ -41,4 +41,9 @@ impl ServerMonitor for NodeMonitors {
     fn changed_at(&self) -> Moment {
         self.0.iter().map(|node| node.changed_at()).max().unwrap_or_default()
     }
+
+    /// A lease may be on a bare majority, so one node that votes again without it is enough for a second holder.
+    fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration> {
+        self.0.iter().filter_map(|node| node.time_to_confirm(lease, confirmed_at)).min()
+    }
 }

@@ -225,4 +225,9 @@ impl<D: Dialect> ServerMonitor for SqlStore<D> {
     fn changed_at(&self) -> Moment {
         Moment::from_nanos(self.monitor.changed_at.load(Ordering::Acquire))
     }
+
+    fn time_to_confirm(&self, _: &Lease, confirmed_at: Moment) -> Option<Duration> {
+        let left = Moment::now().until(self.monitor.last.lock().as_ref()?.grace_end);
+        (confirmed_at < self.changed_at() && !left.is_zero()).then_some(left)
+    }
 }

@@ -125,6 +125,10 @@ impl ServerMonitor for Monitor {
     fn changed_at(&self) -> Moment {
         self.findings.lock().changed_at.unwrap_or_default()
     }
+
+    fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration> {
+        self.known_node(lease)?.open_connection()?.time_to_confirm(prefix(lease), confirmed_at)
+    }
 }
 
 impl fmt::Debug for Monitor {

@@ -7,6 +7,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisError, Value};
@@ -19,6 +20,7 @@ use crate::rt::caller::is_abandoned;
 use crate::rt::future::run_until_cancelled;
 use crate::store::backend::redis::error;
 use crate::store::backend::redis::queries::{Script, unwrap_response};
+use crate::time::Moment;
 
 pub(crate) struct NodeConnection {
     connection: MultiplexedConnection,
@@ -219,6 +221,11 @@ impl NodeConnection {
     pub(super) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         self.on_close.notify_waiters();
+    }
+
+    /// What is left of the grace period of `prefix`, if this connection has found it since `confirmed_at`.
+    pub(crate) fn time_to_confirm(&self, prefix: &str, confirmed_at: Moment) -> Option<Duration> {
+        self.checks.time_to_confirm(prefix, confirmed_at)
     }
 
     /// How many requests await a response.

@@ -157,6 +157,7 @@ fn record(
     {
         // No lock is older than the store's first check.
         findings.changed_at = Some(findings.changed_at.map_or(Moment::default(), |_| now));
+        *connection.checks.changed_at.lock() = now;
     }
     findings.off_reason = found.err();
 
