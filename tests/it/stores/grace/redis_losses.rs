@@ -251,6 +251,10 @@ async fn a_thousand_locks_are_rechecked_in_time() {
 }
 
 mod slow {
+    use std::net::Ipv4Addr;
+
+    use tokio::net::TcpListener;
+
     use super::*;
     use crate::servers::cluster::Cluster;
     use crate::servers::sentinel::SentinelGroup;
@@ -278,6 +282,20 @@ mod slow {
         crash(&mut server, durable());
         connect(&server.url()).await.lock("other").wait(PATIENCE).run(async |_| ()).await.unwrap();
         assert_eq!(guards.iter().filter(|guard| guard.is_held()).count(), guards.len());
+    }
+
+    /// The outage ends just after the holder's first probe has begun, which then stays silent until its timeout.
+    #[tokio::test]
+    async fn a_server_returns_after_a_short_silence() {
+        let (old, new) = (start(), Server::start(Redis::default()).unwrap());
+        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let relay = Relay::start(old.endpoint.address()).await;
+        let url = old.url_at(relay.address);
+        let holders = Holders::of_each_kind(&connect(&url).await).await;
+        relay.switch_to(silent.local_addr().unwrap());
+        let _probe = silent.accept().await.unwrap();
+        relay.switch_to(new.endpoint.address());
+        holders.assert_stopped_before(&connect(&url).await).await;
     }
 
     #[tokio::test]
