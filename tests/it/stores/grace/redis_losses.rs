@@ -135,6 +135,33 @@ async fn the_marker_needs_no_permission_outside_of_the_prefix() {
     holders.assert_stopped_before(&open().await).await;
 }
 
+fn without_info() -> Redis {
+    Redis::with(&["--user", "app", "on", "nopass", "~*", "&*", "+@all", "-@dangerous"])
+}
+
+#[tokio::test]
+async fn without_info_holders_stop_before_an_empty_server_grants_their_keys() {
+    let mut server = Server::start(without_info()).unwrap();
+    let url = server.url().replace("//", "//app:any@");
+    let holders = Holders::of_each_kind(&connect(&url).await).await;
+    crash(&mut server, without_info());
+    holders.assert_stopped_before(&connect(&url).await).await;
+}
+
+#[tokio::test]
+async fn without_info_holders_notice_a_loss_that_kept_the_marker() {
+    let mut server = Server::start(without_info()).unwrap();
+    let locker = connect(&server.url().replace("//", "//app:any@")).await;
+    locker.lock("first").run(async |_| ()).await.unwrap();
+    send(&server, &["SAVE"]);
+    let holders = Holders::exclusive(&locker).await;
+    crash(&mut server, without_info());
+    wait_until(async || holders.0.iter().all(|(_, guard)| !guard.is_held())).await;
+
+    let audit = format!("{:?}", locker.audit().await.unwrap());
+    assert!(audit.contains("`run_id`") && audit.contains("failover"), "{audit}");
+}
+
 struct Wrapper(RedisStore);
 
 /// The methods that the manual has always listed.

@@ -118,7 +118,7 @@ async fn a_denial_turns_the_protection_off_and_the_audit_says_so() {
         assert_eq!(store.audit().await.unwrap().level, Level::None);
         assert!(!is_polled(&server).await);
     };
-    tokio::join!(unprotected(&["~lockattr:*", "-info"], "`INFO`"), unprotected(&["~lockattr:k*"], "marker"));
+    unprotected(&["~lockattr:k*"], "marker").await;
 }
 
 #[tokio::test]
@@ -130,4 +130,14 @@ async fn a_stock_server_passes_the_audit_only_with_the_grace_period() {
 
     let text = audit_text(&RedisStore::connect(&server.url()).await.unwrap()).await;
     assert!(text.contains("level: None") && text.contains("`lockattr_grace` is 0"), "{text}");
+}
+
+#[tokio::test]
+async fn a_user_without_info_leaves_the_marker_of_one_with_it() {
+    let user = ["--user", "app", "on", "nopass", "~*", "&*", "+@all", "-@dangerous"];
+    let server = Server::start(Redis::settled().args(&user)).unwrap();
+    assert_no_grace(&server.url()).await;
+    let marker = send(&server, &["HGETALL", MARKER]);
+    assert_no_grace(&server.url().replace("//", "//app:any@")).await;
+    assert_eq!(send(&server, &["HGETALL", MARKER]), marker);
 }

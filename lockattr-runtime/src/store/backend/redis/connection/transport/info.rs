@@ -87,9 +87,6 @@ impl ServerInfo {
 
     /// Why a marker cannot show this server's restarts and failovers, if that is known without trying.
     pub(crate) fn no_marker_reason(&self) -> Option<&'static str> {
-        if self.is_from_hello() {
-            return Some("`INFO` is forbidden or disabled");
-        }
         self.may_be_sharding_proxy()
             .then_some("the server may be a proxy, and a marker would cover only one of its shards")
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{ConnectionAddr, RedisError, Value};
+use redis::{ConnectionAddr, RedisError};
 use tokio::time::timeout;
 
 use super::checks::Check;
@@ -19,7 +19,6 @@ use crate::time::Moment;
 
 /// The marker's key, after the locker's prefix. No lock's key has a control character.
 pub(crate) const NAME: &str = "\u{1f}server";
-pub(crate) const HIDDEN_UPTIME: &str = "scripts cannot read the server's uptime from `INFO`";
 const GRACE_AFTER_RESTART: Duration = Duration::from_secs(4);
 const GRACE_AFTER_SENTINEL_FAILOVER: Duration = Duration::from_secs(5);
 /// Leaves time for cached DNS answers to expire.
@@ -93,7 +92,6 @@ async fn read(
     let port = local_port(node, connection).unwrap_or_default();
     let command = |name: &str, script: &str| redis::cmd(name).arg(script).arg(1).arg(key).arg(port).clone();
     let response = match connection.run_script(&CHECK_SERVER, &mut Companions::default(), &command).await {
-        Ok(Value::Int(0)) => return Ok(Some(Err(HIDDEN_UPTIME))),
         Ok(response) => response,
         // The marker's slot is migrating, which must not block the node's other keys.
         Err(error) if error.code() == Some("ASK") => {

@@ -1,13 +1,13 @@
 -- Needs now.lua and hset_despite_oom.lua.
 --
 -- Compares the server with its marker, KEYS[1], and records when it may have lost locks. The marker is a hash:
---   run        the server's `run_id`
+--   run        the server's `run_id`, or empty if the writer could not read it
 --   promotion  its `master_replid2` without leading zeros, which a promotion sets
 --   since      when a client first found either of them changed
 --   why        one of the three reasons below
 -- It has no deadline, since each client applies its own grace period. The argument is:
 --   port       the port at which a client on the server's host has connected, '0' for a socket, or else empty
--- It returns {since, the time since then, why, whether a replica is online}, or 0 if the server hides its uptime.
+-- It returns {since, the time since then, why, whether a replica is online}.
 local NO_GRACE, RESTARTED, PROMOTED = 0, 1, 2
 -- After this many seconds, every holder that runs has found the server.
 local SETTLED_UPTIME = 600
@@ -17,26 +17,32 @@ local function info(section)
   local text = redis.pcall('INFO', section)
   return type(text) == 'string' and text or ''
 end
-local server, replication = info('server'), info('replication')
+local server = info('server')
+-- A server counts each denied command, and a metered plan may bill it.
+if server == '' then info = function() return '' end end
+local replication = info('replication')
 if replication:find('role:slave', 1, true) then return redis.error_reply('READONLY The server is a replica') end
 local uptime = tonumber(server:match('uptime_in_seconds:(%d+)') or '')
-if not uptime then return 0 end
+-- Without an uptime, a missing marker may always mean a restart.
+local is_settled = uptime and uptime > SETTLED_UPTIME
 local run = server:match('run_id:(%x+)') or ''
 local promotion = replication:match('master_replid2:0*([1-9a-f]%x*)') or ''
 
 local old_run, old_promotion, since, why = unpack(call('HMGET', key, 'run', 'promotion', 'since', 'why'))
+-- A user who cannot read `run_id` must leave the marker of one who can, or they would overwrite each other forever.
+local is_new_run = run ~= '' and run ~= old_run
 local is_promoted = since and promotion ~= '' and promotion ~= old_promotion
 -- Since Redis 7, a primary that restarts from a snapshot has a `master_replid2` too, but has never been a replica.
-if is_promoted and run ~= old_run and uptime <= SETTLED_UPTIME then
+if is_promoted and is_new_run and not is_settled then
   is_promoted = not info('stats'):find('total_net_repl_input_bytes:0\r', 1, true)
 end
-if not since or is_promoted or run ~= old_run then
+if not since or is_promoted or is_new_run then
   -- Test suites flush between their tests.
   local is_flushed = not since and info('commandstats'):find('cmdstat_flush', 1, true)
-  why = is_promoted and PROMOTED or (uptime > SETTLED_UPTIME or is_flushed) and NO_GRACE or RESTARTED
+  why = is_promoted and PROMOTED or (is_settled or is_flushed) and NO_GRACE or RESTARTED
   -- Holders find a new local server at once, so its grace counts from its start. Another port means a proxy, which may
   -- have switched to this server only now. The uptime may be a second ahead.
-  local is_local = not since and (port == '0' or port == server:match('tcp_port:(%d+)'))
+  local is_local = not since and uptime and (port == '0' or port == server:match('tcp_port:(%d+)'))
   since = is_local and format('%.0f', now - math.max(uptime - 1, 0) * 1000000) or now_text
   hset_despite_oom(key, 'run', run, 'promotion', promotion, 'since', since, 'why', why)
 end
