@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 use super::server::{Server, lease};
 use super::sharding_proxy::read_frame;
 use crate::servers::kvrocks::Kvrocks;
+use crate::servers::redis::Redis;
 use crate::servers::{self, proxy};
 use crate::stores::common::{call_every_method, must_acquire};
 
@@ -139,4 +140,44 @@ async fn connecting_to_garnet_warns_of_its_default() {
         |frame, _| String::from_utf8_lossy(&frame).replace("redis_build_id", "garnet_version").into();
     let locker = Locker::connect(&imitate(&server, UNCHANGED, as_garnet).await).await.unwrap();
     assert!(locker.warnings().iter().any(|warning| warning.text.contains("--lua-transaction-mode")));
+}
+
+/// Makes the scripts look in vain for a field of `INFO`.
+fn hide_from_scripts(mut words: Vec<Vec<u8>>, field: &str) -> Vec<u8> {
+    if words[0] == b"EVAL" {
+        words[1] = String::from_utf8_lossy(&words[1]).replace(field, "hidden:").into();
+    }
+    redis::pack_command(&words)
+}
+
+/// Like Azure Cache for Redis.
+#[tokio::test]
+async fn a_promotion_is_noticed_without_master_replid2() {
+    const MARKER: &str = "lockattr:\u{1f}server";
+    let primary = servers::Server::start(Redis::settled()).unwrap();
+    Locker::connect(&primary.url()).await.unwrap().lock("k").run(async |_| ()).await.unwrap();
+    let replica = Server::start_with_port(&[]);
+    replica.query::<String>(&["REPLICAOF", "127.0.0.1", &primary.endpoint.port.to_string()]);
+    while !replica.query::<bool>(&["EXISTS", MARKER]) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    replica.query::<String>(&["REPLICAOF", "NO", "ONE"]);
+
+    let url = imitate(&replica, |_, words| hide_from_scripts(words, "master_replid2:"), UNCHANGED).await;
+    // With `replicas`, the event may have been a restart.
+    for query in ["", "&replicas=1"] {
+        let locker = Locker::connect(&format!("{url}?lockattr_grace=3000{query}")).await.unwrap();
+        let error = locker.lock("k").acquire().await.unwrap_err();
+        assert!(error.to_string().contains("grace period"), "{error}");
+    }
+    assert_eq!(replica.query::<u8>(&["HGET", MARKER, "why"]), 2);
+}
+
+/// Like Kvrocks.
+#[tokio::test]
+async fn without_run_id_the_audit_claims_no_protection_from_a_failover() {
+    let server = Server::start_with_port(&[]);
+    let url = imitate(&server, |_, words| hide_from_scripts(words, "run_id:"), UNCHANGED).await;
+    let audit = format!("{:?}", Locker::connect(&url).await.unwrap().audit().await.unwrap());
+    assert!(audit.contains("`run_id`") && !audit.contains("cancel holders"), "{audit}");
 }

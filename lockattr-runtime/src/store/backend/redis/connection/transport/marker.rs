@@ -108,7 +108,8 @@ async fn read(
             return Err(error);
         }
     };
-    let (since, age, why, has_replica): (u64, i64, u8, bool) = redis::from_redis_value(response)?;
+    let (since, age, why, has_replica, shows_promotions): (u64, i64, u8, bool, bool) =
+        redis::from_redis_value(response)?;
     let received = Moment::now();
 
     // A promoted replica has left its former primary.
@@ -122,7 +123,8 @@ async fn read(
 
     let length = match why {
         1 => Some(GRACE_AFTER_RESTART),
-        2 if node.required_replica_acks() > 0 => None,
+        // `replicas` covers a promotion, but not a restart that was taken for one.
+        2 if node.required_replica_acks() > 0 => (!shows_promotions).then_some(GRACE_AFTER_RESTART),
         2 if discovery.is_sentinel() => Some(GRACE_AFTER_SENTINEL_FAILOVER),
         2 => Some(GRACE_AFTER_PROMOTION),
         _ => None,

@@ -7,7 +7,7 @@
 --   why        one of the three reasons below
 -- It has no deadline, since each client applies its own grace period. The argument is:
 --   port       the port at which a client on the server's host has connected, '0' for a socket, or else empty
--- It returns {since, the time since then, why, whether a replica is online}.
+-- It returns {since, the time since then, why, whether a replica is online, whether the server shows promotions}.
 local NO_GRACE, RESTARTED, PROMOTED = 0, 1, 2
 -- After this many seconds, every holder that runs has found the server.
 local SETTLED_UPTIME = 600
@@ -36,6 +36,9 @@ local is_promoted = since and promotion ~= '' and promotion ~= old_promotion
 if is_promoted and is_new_run and not is_settled then
   is_promoted = not info('stats'):find('total_net_repl_input_bytes:0\r', 1, true)
 end
+-- Without `master_replid2`, any other process may be a promoted replica, however long it has been up.
+local shows_promotions = replication:find('master_replid2:', 1, true)
+if not shows_promotions then is_promoted = since and is_new_run end
 if not since or is_promoted or is_new_run then
   -- Test suites flush between their tests.
   local is_flushed = not since and info('commandstats'):find('cmdstat_flush', 1, true)
@@ -46,4 +49,5 @@ if not since or is_promoted or is_new_run then
   since = is_local and format('%.0f', now - math.max(uptime - 1, 0) * 1000000) or now_text
   hset_despite_oom(key, 'run', run, 'promotion', promotion, 'since', since, 'why', why)
 end
-return {since, now - since, tonumber(why), replication:find('state=online', 1, true) and 1 or 0}
+local has_replica = replication:find('state=online', 1, true)
+return {since, now - since, tonumber(why), has_replica and 1 or 0, shows_promotions and 1 or 0}
