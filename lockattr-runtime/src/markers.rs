@@ -1,7 +1,7 @@
 //! The log targets and the parts of messages that other code recognizes, above all the CLI. Users filter their logs by
 //! the targets, so these keep their values even if a module moves.
 
-/// The target of warnings that explain a skipped or repeated job.
+/// The target of warnings that the CLI shows too, such as those that explain a skipped or repeated job.
 pub const OPERATOR_LOG_TARGET: &str = "lockattr_runtime::store::operator";
 /// The target of warnings about a call that may have missed its work.
 pub const JOBS_TARGET: &str = "lockattr_runtime::observe::jobs";

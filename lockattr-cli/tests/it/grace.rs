@@ -33,3 +33,13 @@ fn only_a_lock_fails_if_it_is_too_long() {
         assert!(code != Some(69) && !text.contains("grace period"), "{arguments}: {text}");
     }
 }
+
+#[test]
+fn a_denied_marker_is_reported_once_with_the_permission_to_add() {
+    let rules = ["--user", "app", "on", "nopass", "&*", "+@all", "~wide:*", "~narrow:k"];
+    let server = Server::start(Redis::settled().args(&rules)).unwrap();
+    let user = User::with_url(&server.url().replace("//", "//app:any@"));
+    assert_eq!(user.call("run -n --prefix wide: -k k -- true", 0), "");
+    let text = user.call("run -n --prefix narrow: -k k -- true", 0);
+    assert!(text.lines().count() == 1 && text.contains("`~narrow:?server*`"), "{text}");
+}

@@ -48,6 +48,11 @@ pub trait ServerMonitor: fmt::Debug + Send + Sync {
         occasion: Occasion,
     ) -> BoxFuture<'a, Result<Duration, StoreError>>;
 
+    /// Finds out, without a write, whether checks can work under `prefix`. The store's next audit reports that.
+    fn probe_prefix<'a>(&'a self, _prefix: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// When a check last found that a server may have lost leases.
     fn changed_at(&self) -> Moment;
 

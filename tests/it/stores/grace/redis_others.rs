@@ -141,3 +141,23 @@ async fn a_user_without_info_leaves_the_marker_of_one_with_it() {
     assert_no_grace(&server.url().replace("//", "//app:any@")).await;
     assert_eq!(send(&server, &["HGETALL", MARKER]), marker);
 }
+
+#[tokio::test]
+async fn require_checks_the_marker_under_the_lockers_own_prefix() {
+    let user = ["--user", "app", "on", "nopass", "&lockattr:*", "~wide:*", "~narrow:order:*"];
+    let server = Server::start(Redis::with(&user).args(&MIN_PERMISSIONS)).unwrap();
+    let url = with_grace(&server.url()).replace("//", "//app:any@");
+    let connected = connect(&url).await;
+    assert!(connected.findings().iter().all(|finding| finding.level == Level::P2));
+
+    let require = async |locker: &Locker, prefix| locker.clone().prefix(prefix)?.require(Level::P2).await;
+    for locker in [&connected, &Locker::connect_lazy(&url).unwrap()] {
+        let error = require(locker, "narrow:").await.unwrap_err().to_string();
+        assert!(error.contains("`~narrow:?server*`"), "{error}");
+        require(locker, "wide:").await.unwrap();
+    }
+    assert_eq!(send(&server, &["DBSIZE"]), ":0\r\n");
+
+    send(&server, &["ACL", "SETUSER", "app", "~narrow:?server*"]);
+    require(&connected, "narrow:").await.unwrap();
+}

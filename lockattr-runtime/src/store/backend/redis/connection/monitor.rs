@@ -40,9 +40,9 @@ impl Monitor {
         Self { node, cluster, findings: Arc::default() }
     }
 
-    /// Why the last check could not protect the locks.
-    pub(crate) fn off_reason(&self) -> Option<&'static str> {
-        self.findings.lock().off_reason
+    /// Describes the last denial of a marker, unless it has been allowed since.
+    pub(crate) fn denial(&self) -> Option<String> {
+        self.findings.lock().denied_prefix.as_deref().map(marker::describe_denial)
     }
 
     fn known_node(&self, lease: &Lease) -> Option<Arc<Node>> {
@@ -119,6 +119,16 @@ impl ServerMonitor for Monitor {
                 .await
                 .into_iter()
                 .try_fold(Duration::ZERO, |longest, left| Ok(longest.max(left?)))
+        })
+    }
+
+    fn probe_prefix<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let number = if self.cluster.is_some() { "0" } else { "" };
+            let is_denied =
+                marker::is_denied(&self.node, &format!("{prefix}{}{number}", marker::NAME)).await?;
+            self.findings.lock().denied_prefix = is_denied.then(|| prefix.into());
+            Ok(())
         })
     }
 

@@ -10,6 +10,7 @@ use super::checks::Check;
 use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::StoreError;
+use crate::markers::OPERATOR_LOG_TARGET;
 use crate::rt::caller::{cancelled_error, run_until_abandoned};
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;
@@ -19,6 +20,7 @@ use crate::time::Moment;
 
 /// The marker's key, after the locker's prefix. No lock's key has a control character.
 pub(crate) const NAME: &str = "\u{1f}server";
+pub(crate) const DENIED: &str = "the user may not write the marker, a hash under the key prefix";
 const GRACE_AFTER_RESTART: Duration = Duration::from_secs(4);
 const GRACE_AFTER_SENTINEL_FAILOVER: Duration = Duration::from_secs(5);
 /// Leaves time for cached DNS answers to expire.
@@ -32,8 +34,35 @@ const MAX_PREFIXES: usize = 4096;
 pub(crate) struct Findings {
     /// When a server was last found changed. `None` until a check has worked, so that there is nothing to poll.
     pub(crate) changed_at: Option<Moment>,
-    /// Why the last check could not protect the locks.
-    pub(crate) off_reason: Option<&'static str>,
+    /// The prefix whose check or probe was last denied, unless it has been allowed since.
+    pub(crate) denied_prefix: Option<Box<str>>,
+    has_warned: bool,
+}
+
+/// Says that the marker under `prefix` is denied, and which permission is missing.
+pub(crate) fn describe_denial(prefix: &str) -> String {
+    // An ACL file has no quotes or escapes, but `?` matches any byte.
+    let pattern = prefix.replace(['*', '[', ']', '\\', ' ', '"', '\''], "?");
+    format!(
+        "there is no grace period, so a lock that the server loses can get a second holder: {DENIED}; add \
+         `~{pattern}?server*` to its ACL, which must also allow `HMGET` and `HSET` in scripts"
+    )
+}
+
+/// Whether the ACL denies `key` to scripts. Redis checks that before it runs or redirects one.
+pub(crate) async fn is_denied(node: &Arc<Node>, key: &str) -> Result<bool, StoreError> {
+    let connection = node.get_or_connect().await?;
+    match connection
+        .send(redis::cmd("EVAL").arg("return #redis.call('HMGET', KEYS[1], 'run')").arg(1).arg(key))
+        .await
+    {
+        Ok(_) => Ok(false),
+        Err(error) if error.code().is_some() => Ok(error::is_denied(&error)),
+        Err(error) => {
+            node.handle_request_error(&connection, &error);
+            Err(error::to_store_error(&error, None))
+        }
+    }
 }
 
 /// What is left of the grace period, unless `connection` needs a check.
@@ -101,7 +130,7 @@ async fn read(
             return Ok(Some(Err("the marker's key belongs to another node of the cluster")));
         }
         Err(error) if error::is_denied(&error) || error::is_unsupported_command(&error) => {
-            return Ok(Some(Err("the user may not write the marker, a hash under the key prefix")));
+            return Ok(Some(Err(DENIED)));
         }
         Err(error) => {
             node.handle_request_error(connection, &error);
@@ -152,14 +181,22 @@ fn record(
     findings: &mut Findings,
 ) -> Duration {
     let (mut last, now) = (connection.checks.last.lock(), Moment::now());
+    let is_first = || last.values().all(|before| before.sent == Moment::NEVER);
     if let Ok(check) = found
-        && last.get(&prefix).map_or(last.is_empty(), |before| before.since != check.since)
+        && last.get(&prefix).map_or_else(is_first, |before| before.since != check.since)
     {
         // No lock is older than the store's first check.
         findings.changed_at = Some(findings.changed_at.map_or(Moment::default(), |_| now));
         *connection.checks.changed_at.lock() = now;
     }
-    findings.off_reason = found.err();
+    if found.err() == Some(DENIED) {
+        if !std::mem::replace(&mut findings.has_warned, true) {
+            warn!(target: OPERATOR_LOG_TARGET, store = "redis", "{}", describe_denial(&prefix));
+        }
+        findings.denied_prefix = Some(prefix.clone());
+    } else {
+        findings.denied_prefix.take_if(|denied| *denied == prefix);
+    }
 
     let check = found.unwrap_or(Check { sent: Moment::NEVER, since: 0, grace_end: now });
     if last.len() >= MAX_PREFIXES {
