@@ -1,7 +1,7 @@
 //! Servers that speak the Redis protocol, and imitations of their differences.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::Locker;
@@ -180,4 +180,27 @@ async fn without_run_id_the_audit_claims_no_protection_from_a_failover() {
     let url = imitate(&server, |_, words| hide_from_scripts(words, "run_id:"), UNCHANGED).await;
     let audit = format!("{:?}", Locker::connect(&url).await.unwrap().audit().await.unwrap());
     assert!(audit.contains("`run_id`") && !audit.contains("cancel holders"), "{audit}");
+}
+
+#[tokio::test]
+async fn the_checks_of_several_prefixes_do_not_wait_for_each_other() {
+    const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
+    // Keeps back the first check, and all that follows it, until each prefix has sent one.
+    let gather: Rewrite = |frame, words| {
+        static GATHERED: Mutex<(usize, Vec<u8>)> = Mutex::new((0, Vec::new()));
+        let (checks, frames) = &mut *GATHERED.lock().unwrap();
+        *checks += usize::from(words.iter().any(|word| word.ends_with(b":\x1fserver")));
+        frames.extend(frame);
+        if (1..PREFIXES.len()).contains(checks) { Vec::new() } else { std::mem::take(frames) }
+    };
+    let server = Server::start_with_port(&[]);
+    server.query::<String>(&["FLUSHALL"]);
+    let locker = Locker::connect(&imitate(&server, gather, UNCHANGED).await).await.unwrap();
+    let mut calls = JoinSet::new();
+    for prefix in PREFIXES {
+        calls.spawn(locker.clone().prefix(prefix).unwrap().lock("k").run(async |_| ()));
+    }
+    for result in calls.join_all().await {
+        result.unwrap();
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::{ConnectionAddr, RedisError};
 use tokio::time::timeout;
 
-use super::checks::Check;
+use super::checks::{Check, MAX_PREFIXES};
 use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::StoreError;
@@ -26,8 +26,6 @@ const GRACE_AFTER_SENTINEL_FAILOVER: Duration = Duration::from_secs(5);
 /// Leaves time for cached DNS answers to expire.
 const GRACE_AFTER_PROMOTION: Duration = Duration::from_secs(10);
 const SENTINEL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Bounds the memory of a process that keeps using new prefixes.
-const MAX_PREFIXES: usize = 4096;
 
 /// What the checks of all of a store's servers have found.
 #[derive(Debug, Default)]
@@ -91,7 +89,8 @@ pub(crate) async fn check(
     let (node, prefix, findings) = (Arc::clone(node), Box::<str>::from(prefix), Arc::clone(findings));
     // This runs on the keeper. Other calls wait for it, and would be blocked if its caller were no longer polled.
     let work = keeper.spawn(async move {
-        let _turn = connection.checks.turn.lock().await;
+        let turn = connection.checks.turn(&prefix);
+        let _turn = turn.lock().await;
         // On a slow connection, a check is too old once it has ended, and each call in the queue would send its own.
         let shared = connection.checks.last.lock().get(&prefix).copied().filter(|check| check.sent >= began);
         let shared = shared.map(|check| Moment::now().until(check.grace_end));
@@ -142,11 +141,7 @@ async fn read(
     let received = Moment::now();
 
     // A promoted replica has left its former primary.
-    if !has_replica
-        && discovery.is_sentinel()
-        && timeout(SENTINEL_TIMEOUT, discovery.is_failing_server_replaced(&connection.address)).await
-            == Ok(true)
-    {
+    if !has_replica && discovery.is_sentinel() && is_replaced(node, connection, sent).await {
         return Ok(None);
     }
 
@@ -163,6 +158,20 @@ async fn read(
         node.grace.unwrap_or(length).saturating_sub(Duration::from_micros(age))
     });
     Ok(Some(Ok(Check { sent, since, grace_end: received + left })))
+}
+
+/// Whether the Sentinels name another primary, by a query from no earlier than `since`. Each query opens a connection, so
+/// the checks of all prefixes share them.
+async fn is_replaced(node: &Node, connection: &NodeConnection, since: Moment) -> bool {
+    let mut last = connection.checks.sentinel_query.lock().await;
+    if let Some((_, is_replaced)) = last.filter(|(sent, _)| *sent >= since) {
+        return is_replaced;
+    }
+    let sent = Moment::now();
+    let query = node.dialer.discovery.is_failing_server_replaced(&connection.address);
+    let is_replaced = timeout(SENTINEL_TIMEOUT, query).await == Ok(true);
+    *last = Some((sent, is_replaced));
+    is_replaced
 }
 
 /// The script's argument, if the server is on this host.
