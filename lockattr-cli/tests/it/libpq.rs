@@ -164,14 +164,12 @@ fn rejecting_a_self_signed_ca_names_what_turned_verification_on() {
         (&*query, "", 69, "`sslrootcert=` turned on"),
         ("", "PGSSLROOTCERT=system", 69, "`PGSSLROOTCERT=system` turned on"),
         ("", "PGSSLMODE=verify-full", 69, "`PGSSLMODE` turned on"),
-        ("sslmode=no-verify", &*variable, 0, "verification is disabled"),
+        ("sslmode=no-verify", &*variable, 0, ""),
     ];
     check_cases(&user, &tcp_url(&server), &cases);
     set_root_crt(&user, &own);
-    let cases = [
-        ("sslmode=require", "", 69, ".postgresql/root.crt` turned on"),
-        ("sslmode=no-verify", "", 0, "verification is disabled"),
-    ];
+    let cases =
+        [("sslmode=require", "", 69, ".postgresql/root.crt` turned on"), ("sslmode=no-verify", "", 0, "")];
     check_cases(&user, &tcp_url(&server), &cases);
 }
 

@@ -34,8 +34,7 @@ fn redis_is_verified_unless_the_url_opts_out() {
     assert_eq!(run(&format!("{url}?ca={ca}&lockattr_grace=0")), (0, String::new()));
     let (status, output) = run(&url);
     assert!(status == 69 && output.contains("not trusted") && output.contains("`ca="), "{output}");
-    let (status, output) = run(&format!("{url}?ssl_cert_reqs=none"));
-    assert!(status == 0 && output.contains("warning: TLS certificate verification is disabled"), "{output}");
+    assert_eq!(run(&format!("{url}?ssl_cert_reqs=none&lockattr_grace=0")), (0, String::new()));
 }
 
 #[cfg(feature = "redis")]

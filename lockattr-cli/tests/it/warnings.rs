@@ -152,3 +152,25 @@ fn unknown_url_parameters_are_named_only_where_somebody_is_looking() {
         assert_eq!(stderr(&mut user.lockattr("run -k k -- true")), "");
     }
 }
+
+#[cfg(all(feature = "mysql", feature = "redis"))]
+#[test]
+fn a_default_or_an_accepted_risk_is_left_to_the_doctor() {
+    use crate::servers::Server;
+    use crate::servers::mariadb::MariaDb;
+    use crate::servers::redis::Redis;
+    use crate::support::output_text;
+
+    for (server, words) in [
+        (Server::start(Redis::default()), "can lose locks"),
+        (Server::start(Redis::evicting()), "may evict"),
+        (Server::start(Redis::with(&["--rename-command", "INFO", "HIDDEN"])), "`INFO`"),
+        (Server::start(MariaDb::with(&["log-bin", "server-id=1"]).migrating()), "`sync_binlog`"),
+    ] {
+        let server = server.unwrap();
+        let user = User::with_url(&server.url());
+        assert_eq!(user.call("run -n -k k -- true", 0), "");
+        let report = output_text(&user.lockattr("doctor --json").output().unwrap());
+        assert!(report.contains(words), "{report}");
+    }
+}

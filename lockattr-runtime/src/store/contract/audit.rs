@@ -46,7 +46,7 @@ pub struct Finding {
     pub text: String,
     /// Whether it is a risk in normal operation, without a crash or failover: two holders are possible, or the server's
     /// certificate is not verified. Such a finding is logged as a warning whatever its level, and is one of
-    /// [`Locker::warnings`](crate::Locker::warnings).
+    /// [`Locker::warnings`](crate::Locker::warnings) unless it is [for the setup](Self::is_for_setup).
     pub is_urgent: bool,
     /// Whether it is only for whoever sets up the store, because it may be intended or is the server's default.
     pub is_for_setup: bool,

@@ -12,25 +12,29 @@ pub(crate) enum Protection {
     #[default]
     On,
     Off(&'static str),
+    /// Off by the user's choice or by the server's design, so that there is nothing to repair.
+    Waived(&'static str),
 }
 
 impl Protection {
-    pub(crate) const TURNED_OFF: Self = Self::Off("`lockattr_grace` is 0");
+    pub(crate) const TURNED_OFF: Self = Self::Waived("`lockattr_grace` is 0");
 
     /// The finding for a server that can lose writes. `cause` ends with the event, as in "…, so a failover".
     pub(crate) fn loss_finding(self, cause: &str, remedy: &str) -> Finding {
+        let unprotected = || Finding::new(Level::None, format!("{cause} can lose locks; {remedy}"));
         match self {
             Self::On => Finding::new(
                 Level::P2,
                 format!("{cause} can cancel holders, and lose tickets, pauses and the records of finished jobs; {remedy}"),
             )
             .for_setup(),
-            Self::Off(_) => Finding::new(Level::None, format!("{cause} can lose locks; {remedy}")),
+            Self::Off(_) => unprotected(),
+            Self::Waived(_) => unprotected().for_setup(),
         }
     }
 
     pub(crate) fn finding_if_off(self) -> Option<Finding> {
-        let Self::Off(why) = self else { return None };
+        let (Self::Off(why) | Self::Waived(why)) = self else { return None };
         let text = format!(
             "there is no grace period, so a lock that the server loses can get a second holder: {why}"
         );

@@ -182,6 +182,17 @@ async fn without_run_id_the_audit_claims_no_protection_from_a_failover() {
     assert!(audit.contains("`run_id`") && !audit.contains("cancel holders"), "{audit}");
 }
 
+/// Like Azure Cache for Redis.
+#[tokio::test]
+async fn a_field_that_info_lacks_is_a_finding_but_no_warning() {
+    let server = Server::start_with_port(&[]);
+    let hide: Rewrite =
+        |frame, _| String::from_utf8_lossy(&frame).replace("aof_enabled", "xxx_enabled").into();
+    let locker = Locker::connect(&imitate(&server, UNCHANGED, hide).await).await.unwrap();
+    assert!(locker.findings().iter().any(|finding| finding.text.contains("`aof_enabled`")));
+    assert_eq!(locker.warnings(), []);
+}
+
 #[tokio::test]
 async fn the_checks_of_several_prefixes_do_not_wait_for_each_other() {
     const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];

@@ -40,7 +40,8 @@ pub(super) async fn audit(connection: &Arc<Connection>) -> Result<Audit, StoreEr
     notes.extend(connection.withholds_credentials.then_some(WITHHELD_CREDENTIALS));
     let mut findings: Vec<_> = notes.into_iter().map(|note| Finding::new(Level::P2, note)).collect();
     findings.extend(
-        insecure_connection_warning(connection.config()).map(|text| Finding::new(Level::P2, text).urgent()),
+        insecure_connection_warning(connection.config())
+            .map(|text| Finding::new(Level::P2, text).urgent().for_setup()),
     );
     Ok(Audit::new(Level::P2, findings))
 }
