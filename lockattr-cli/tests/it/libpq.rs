@@ -13,7 +13,7 @@ use crate::servers::postgres::{Postgres, execute};
 use crate::support::{User, eventually, exit_code, output_text};
 
 /// `identity` is a file with the server's certificate and key.
-fn start_tls_server(identity: &Path) -> Server {
+pub(crate) fn start_tls_server(identity: &Path) -> Server {
     let mut server = Server::start(Postgres::default()).unwrap();
     let data = server.endpoint.directory.join("data");
     for file in ["server.crt", "server.key"].map(|name| data.join(name)) {
@@ -59,7 +59,7 @@ fn the_environment_is_applied_or_warned_about() {
         ("sslmode=verify-full", &*right, 0, ""),
         ("sslmode=require", "PGSSLMODE=nonsense", 0, ""),
         ("sslmode=require&channel_binding=require", &*right, 0, ""),
-        ("sslmode=require", &*right, 0, "`verify-ca`"),
+        ("sslmode=require", &*right, 0, ""),
         ("sslmode=require", &*wrong, 69, "not trusted"),
         ("", "PGSSLROOTCERT=system", 69, "not trusted"),
         ("sslmode=require", "PGSSLCRL=revoked.crl", 0, "PGSSLCRL"),
@@ -140,7 +140,7 @@ fn a_self_signed_certificate_must_be_the_one_in_root_crt() {
     check_cases(
         &user,
         &tcp_url(&server),
-        &[("sslmode=verify-full", "", 0, ""), ("sslmode=require", "", 0, "`verify-ca`")],
+        &[("sslmode=verify-full", "", 0, ""), ("sslmode=require", "", 0, "")],
     );
     set_root_crt(&user, &certificate());
     let cases =

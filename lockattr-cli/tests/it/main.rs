@@ -45,6 +45,7 @@ mod takeover;
 mod terminal;
 mod tickets;
 mod tls;
+mod verify_ca;
 mod warnings;
 
 use lockattr_servers as servers;

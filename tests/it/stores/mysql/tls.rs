@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lockattr::Locker;
-use lockattr::store::MySqlStore;
 use lockattr::store::custom::Store;
+use lockattr::store::{MySqlOptions, MySqlStore};
 
 use super::server::Server;
 use crate::servers::proxy::with_latency;
@@ -60,9 +60,9 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         ("tls=skip-verify".to_owned(), true),
         ("useSSL=true&verifyServerCertificate=false".to_owned(), true),
         (format!("sslaccept=strict&sslcert={ca}"), false),
-        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), true),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
         (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
-        (format!("sslca={ca}"), true),
+        (format!("sslca={ca}"), false),
         (format!("ssl-ca={unrelated}&ssl-mode=required"), true),
         ("ssl=true&insecure=true".to_owned(), true),
     ] {
@@ -73,8 +73,16 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         assert_eq!(warns, is_unverified, "{query}");
     }
 
-    // The certificate lacks this name, like those that MySQL generates.
-    MySqlStore::connect(&format!("{url}&ssl-ca={ca}").replace("127.0.0.1", "localhost")).await.unwrap();
+    // Options are treated like a URL, but a pool keeps its own mode.
+    let unnamed = format!(
+        "mysql://ann:hunter2@localhost:{}/app?ssl-mode=verify_ca&ssl-ca={ca}",
+        server.0.endpoint.port
+    );
+    let error = MySqlOptions::default().open(unnamed.parse().unwrap()).inspect("k").await.unwrap_err();
+    assert!(error.to_string().contains("`tls-sni-servername=`"), "{error}");
+    let store = MySqlStore::from_pool(&sqlx::MySqlPool::connect(&unnamed).await.unwrap());
+    let findings = store.audit().await.unwrap().findings;
+    assert!(findings.iter().any(|finding| finding.is_urgent && finding.text.contains("`verify-ca`")));
 
     for (url, words) in [
         (format!("{url}&ssl-ca={unrelated}"), "`ssl-ca=` turned on"),

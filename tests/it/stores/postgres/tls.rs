@@ -65,10 +65,10 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
 
     for (query, is_unverified) in [
         (format!("sslmode=require&channel_binding=require&sslrootcert={ca}"), false),
-        (format!("sslmode=require&sslrootcert={ca}"), true),
+        (format!("sslmode=require&sslrootcert={ca}"), false),
         ("sslmode=no-verify".to_owned(), true),
         (format!("sslaccept=strict&sslcert={ca}"), false),
-        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), true),
+        (format!("user=bob&sslmode=verify-ca&sslca={ca}&sslcert={cert}&sslkey={key}"), false),
         (format!("user=bob&ca={ca}&cert={}", bob.both.display()), false),
         (format!("sslca={ca}"), true),
         ("ssl=true&insecure=true".to_owned(), true),

@@ -11,7 +11,7 @@ use crate::store::support::file_size::reject_huge_file;
 use crate::store::support::renewed_files::TlsFiles;
 use crate::store::support::tls::{PemContents, TlsUrlSettings};
 
-fn tls_file_paths<DB: SqlDriver>(options: &Options<DB>) -> TlsUrlSettings {
+pub(super) fn tls_file_paths<DB: SqlDriver>(options: &Options<DB>) -> TlsUrlSettings {
     // The paths have no getters, and may come from the environment.
     let mut paths = TlsUrlSettings::default();
     for (name, value) in DB::anonymized(options).to_url_lossy().query_pairs() {

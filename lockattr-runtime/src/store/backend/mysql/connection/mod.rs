@@ -21,6 +21,7 @@ impl SqlDriver for MySql {
 
     const PRODUCT_NAME: &'static str = "MySQL";
     const TLS_FEATURE: &'static str = "mysql-tls";
+    const CERTIFICATE_NAME_ADVICE: &'static str = "add `tls-sni-servername=` with the certificate's name";
     const URL_PARAMETERS: &'static str = "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=`, `lockattr_grace=` and `lockattr_password_file=`";
     const IS_WRITABLE_QUERY: Option<&'static str> = None;
     const SESSION_SETUP: Option<&'static str> = Some(queries::SESSION_SETUP);
@@ -85,6 +86,10 @@ impl SqlDriver for MySql {
 
     fn skips_hostname_check(options: &MySqlConnectOptions) -> bool {
         matches!(options.get_ssl_mode(), MySqlSslMode::VerifyCa)
+    }
+
+    fn with_hostname_check(options: MySqlConnectOptions) -> MySqlConnectOptions {
+        options.ssl_mode(MySqlSslMode::VerifyIdentity)
     }
 
     fn anonymized(options: &MySqlConnectOptions) -> MySqlConnectOptions {
