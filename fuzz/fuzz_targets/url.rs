@@ -1,13 +1,15 @@
-//! Store URLs and password files: no panic, no password in an error, and a percent-encoded password is decoded unchanged.
+//! Store URLs, password files and kubeconfigs: no panic, no password in an error, and a percent-encoded password is
+//! decoded unchanged.
 #![no_main]
 
-use lockattr_runtime::store::fuzzing::{cluster_password, password_file, url_error};
+use lockattr_runtime::store::fuzzing::{cluster_password, kubeconfig, password_file, url_error};
 
 /// Put into the URL only by this target, and only as part of a password.
 const SECRET: &str = "hunter2";
 
 libfuzzer_sys::fuzz_target!(init: hide_password_file(), |input: &str| {
     password_file(input);
+    kubeconfig(input);
     let url = input.trim();
     if url_error(url).is_some_and(|error| error.contains(SECRET)) || url.to_lowercase().contains(SECRET) {
         return;

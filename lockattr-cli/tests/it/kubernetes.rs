@@ -1,7 +1,10 @@
 //! How the CLI finds its cluster.
 #![cfg(feature = "kubernetes")]
 
+use std::net::TcpListener;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread;
 
 use crate::servers::Server;
 use crate::servers::kubernetes::{Kubernetes, kubectl, url};
@@ -58,4 +61,31 @@ fn finds_a_plugin_in_the_working_directory() {
     std::fs::write(user.file("output"), r#"{"status": {"token": "app"}}"#).unwrap();
     let output = user.command("lockattr").arg("list").output().unwrap();
     assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[test]
+fn proxy_variables_neither_stop_the_store_nor_override_proxy_url() {
+    let server = Server::start(Kubernetes::default()).unwrap();
+    let url = url(&server.endpoint, "locks", "token: app");
+    let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = format!("http://{}", proxy.local_addr().unwrap());
+    let user = User::with_url(&url);
+    let list =
+        |variables: [(&str, &str); 2]| user.command("lockattr").arg("list").envs(variables).output().unwrap();
+
+    for variables in
+        [[("HTTPS_PROXY", &*address), ("NO_PROXY", ",127.0.0.1")], [("HTTPS_PROXY", "a b"), ("NO_PROXY", "")]]
+    {
+        let output = list(variables);
+        assert!(output.status.success(), "{}", output_text(&output));
+    }
+
+    // This proxy closes each connection, so only a call that bypasses it can succeed.
+    let (sender, connections) = mpsc::channel();
+    thread::spawn(move || proxy.incoming().try_for_each(|_| sender.send(())));
+    let path = url.split_once("kubeconfig=").unwrap().1;
+    let config = std::fs::read_to_string(path).unwrap();
+    std::fs::write(path, config.replacen("server:", &format!("proxy-url: '{address}', server:"), 1)).unwrap();
+    let output = list([("HTTPS_PROXY", ""), ("NO_PROXY", "127.0.0.0/8")]);
+    assert!(!output.status.success() && connections.try_recv().is_ok(), "{}", output_text(&output));
 }

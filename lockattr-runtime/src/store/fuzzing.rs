@@ -51,6 +51,15 @@ pub fn password_file(text: &str) {
     }
 }
 
+/// Parses a kubeconfig, and selects its current context.
+pub fn kubeconfig(text: &str) {
+    use super::backend::kubernetes::url::{entries::Entries, kubeconfig::select};
+    let mut entries = Entries::default();
+    if entries.add_file(text, "/nonexistent".as_ref()).is_ok() {
+        select(&entries, None).ok();
+    }
+}
+
 /// A `Cells` record has a stable round trip, and is still readable after any request.
 pub fn cells_record(bytes: &[u8]) {
     let Ok(mut stored) = format::decode(bytes) else { return };

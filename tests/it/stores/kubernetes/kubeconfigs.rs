@@ -95,7 +95,24 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
         "token: ''\ntokenFile: token\nclient-certificate: ''\nclient-key: ''\nusername: ''\npassword: ''\nas: ''",
     );
 
-    let forms: [(_, Vec<u8>); 15] = [
+    let with_user = |entry: &str| format!("{plain}- {entry}\n").into_bytes();
+    let with_context =
+        |entry: &str| plain.replace("contexts: [", &format!("contexts: [{entry}, ")).into_bytes();
+    let forms: [(_, Vec<u8>); _] = [
+        ("null config", with_user("{ name: old, user: { auth-provider: { name: gcp, config: null } } }")),
+        ("provider without a name", with_user("{ name: old, user: { auth-provider: {} } }")),
+        ("unknown mode", with_user("{ name: old, user: { exec: { command: a, interactiveMode: never } } }")),
+        ("entry without a name", with_user("{ user: { token: old } }")),
+        ("null entry", with_user("null")),
+        ("context without a cluster", with_context("{ name: draft, context: { namespace: shop } }")),
+        ("repeated kind", format!("kind: Config\n{plain}kind: Config\n").into()),
+        ("repeated token", kubeconfig(CA, "token: old\ntoken: app").into()),
+        ("repeated list", format!("users: [{{ name: ann, user: {{ token: old }} }}]\n{plain}").into()),
+        ("empty extension", kubeconfig(&format!("{CA}\nextensions: [{{ name: a }}]"), TOKEN).into()),
+        ("null variable", kubeconfig(CA, &EXEC.replace("env: [", "env: [{ name: A, value: null }, ")).into()),
+        ("null flag", kubeconfig(CA, "token: app\nas-groups: null\nexec: null").into()),
+        ("YAML 1.1 flag", kubeconfig("insecure-skip-tls-verify: yes", TOKEN).into()),
+        ("merge key", kubeconfig(CA, "<<: { token: app }").into()),
         ("relative exec", kubeconfig(CA, EXEC).into()),
         ("CA block", kubeconfig(&base64_yaml_block("certificate-authority-data", &ca), TOKEN).into()),
         (
@@ -133,18 +150,12 @@ async fn kubeconfigs_that_kubectl_accepts_work() {
 }
 
 #[tokio::test]
-async fn kubectl_rewrites_a_kubeconfig_with_a_repeated_or_missing_field() {
+async fn a_name_that_looks_like_another_type_keeps_its_text() {
     let directory = fixture_directory();
-    let repeated = kubeconfig(CA, "token: old\ntoken: app");
-    let missing = kubeconfig(CA, TOKEN).replace("contexts: [", "contexts: [{ name: a, context: {} }, ");
-
-    for config in [repeated, missing] {
-        let error = connect(&directory, config.as_bytes()).await.unwrap_err().to_string();
-        assert!(error.contains("repeated or missing field"), "{error}");
-
-        let arguments = format!("--kubeconfig {}/config config view --raw", directory.path().display());
-        let rewritten = kubectl(&server(), &arguments, "").unwrap();
-        connect(&directory, rewritten.as_bytes()).await.unwrap();
+    for name in ["7", "007", "1_000", "no", "true", "nan", "inf"] {
+        let config = kubeconfig(CA, TOKEN).replace("name: ann", &format!("name: {name}"));
+        let config = config.replace("user: ann", &format!("user: '{name}'"));
+        connect(&directory, config.as_bytes()).await.expect(name).inspect("k").await.expect(name);
     }
 }
 
@@ -171,7 +182,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
         (user("exec: { command: ./absent, args: [hunter2] }"), &["`ann`", "absent", "No such file"]),
         (user("exec: { command: absent --secret=hunter2 }"), &["`ann`", "absent", "No such file"]),
         (user("exec: { command: echo, args: ['[hunter2'] }"), &["`ann`", "ExecCredential"]),
-        (user("token: [hunter2]"), &["malformed", "line 11"]),
+        (user("token: [hunter2]"), &["`ann`", "`token` is malformed"]),
         (cluster("certificate-authority: absent"), &["`east`", "`certificate-authority`", "No such file"]),
         (cluster("certificate-authority-data: '!'"), &["`east`", "`certificate-authority-data`", "base64"]),
         (
@@ -185,7 +196,7 @@ async fn an_unusable_entry_is_named_without_its_secret() {
         ),
         (truncated, &["UTF-16"]),
         (b"# caf\xe9\nkind: Config".into(), &["UTF-8"]),
-        (user("token: hunter2\ntoken: app"), &["repeated", "line"]),
+        (user("token: hunter2: app"), &["malformed", "line 11"]),
     ];
 
     let mut failures = Vec::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kube_client::Error;
 use kube_client::client::{AuthError, RustlsTlsError};
-use kube_client::config::{Context, Kubeconfig, KubeconfigError, LoadDataError};
+use kube_client::config::{Context, KubeconfigError, LoadDataError};
 
 use crate::error::StoreError;
 
@@ -24,11 +24,10 @@ pub(super) struct ClusterAndUserDescriptions {
 }
 
 impl ClusterAndUserDescriptions {
-    pub(super) fn from_kubeconfig(file: &Kubeconfig) -> Self {
-        let context = selected_context(file).cloned().unwrap_or_default();
+    pub(super) fn from_context(context: &Context) -> Self {
         Self {
             cluster: format!("the kubeconfig's cluster `{}`", context.cluster),
-            user: format!("the kubeconfig's user `{}`", context.user.unwrap_or_default()),
+            user: format!("the kubeconfig's user `{}`", context.user.as_deref().unwrap_or_default()),
             withholds_credentials: false,
         }
     }
@@ -40,10 +39,6 @@ impl ClusterAndUserDescriptions {
             withholds_credentials: false,
         }
     }
-}
-
-pub(super) fn selected_context(file: &Kubeconfig) -> Option<&Context> {
-    file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref())?.context.as_ref()
 }
 
 pub(super) fn status_error(status: u16, message: &str, withholds_credentials: bool) -> StoreError {
@@ -93,11 +88,6 @@ pub(super) fn kubeconfig_error_message(
         }
         KubeconfigError::LoadClientCertificate(cause) => unloadable(user, "client-certificate", cause),
         KubeconfigError::LoadClientKey(cause) => unloadable(user, "client-key", cause),
-        KubeconfigError::ParseCertificates(_) => {
-            format!("{cluster}: `certificate-authority` is not valid PEM")
-        }
-        KubeconfigError::MissingClusterUrl => format!("{cluster}: `server` is missing"),
-        KubeconfigError::ParseClusterUrl(cause) => format!("{cluster}: `server` is not a URL: {cause}"),
         error => format!("{error}; check the kubeconfig, or set `kubeconfig=` and `context=` in the URL"),
     }
 }

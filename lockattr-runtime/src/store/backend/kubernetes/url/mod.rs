@@ -1,6 +1,7 @@
 //! Parses `kubernetes:` URLs, and loads the configuration that they select.
 
-mod kubeconfig;
+pub(crate) mod entries;
+pub(crate) mod kubeconfig;
 pub(super) mod yaml;
 
 use std::fs;

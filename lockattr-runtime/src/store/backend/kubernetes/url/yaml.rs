@@ -1,15 +1,20 @@
 //! How kubeconfigs and the output of credential plugins are parsed.
 
 use serde_saphyr::budget::BudgetBreach;
-use serde_saphyr::{DuplicateKeyPolicy, Error, Options};
+use serde_saphyr::{DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options};
 
 /// Real files have about ten levels. The parser recurses, and its own limit of 2,000 overflows the stack.
 const MAX_DEPTH: usize = 32;
 
-/// Limits the depth, and allows duplicate keys, as kubectl does. The driver's types still reject a repeated field.
+/// Limits the depth, and allows duplicate keys, as kubectl does.
 pub(crate) fn options() -> Options {
     serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
+        // Names and tokens such as `no`, `007` and `nan` must keep their text.
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        underscored_numbers_as_strings: true,
+        non_finite_float_policy: NonFiniteFloatPolicy::AsString,
         budget: serde_saphyr::budget! { max_depth: MAX_DEPTH },
     }
 }
@@ -20,7 +25,7 @@ pub(super) fn describe_error(error: &Error) -> String {
     if is_too_deep(error) {
         format!("exceeds the limit of {MAX_DEPTH} levels of nesting{line}")
     } else {
-        format!("is malformed{line}; check for a repeated or missing field, or run `kubectl config view`")
+        format!("is malformed{line}; run `kubectl config view`")
     }
 }
 
