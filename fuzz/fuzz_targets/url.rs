@@ -2,13 +2,14 @@
 //! decoded unchanged.
 #![no_main]
 
-use lockattr_runtime::store::fuzzing::{cluster_password, kubeconfig, password_file, url_error};
+use lockattr_runtime::store::fuzzing::{cluster_password, kubeconfig, password_file, pgpass, url_error};
 
 /// Put into the URL only by this target, and only as part of a password.
 const SECRET: &str = "hunter2";
 
 libfuzzer_sys::fuzz_target!(init: hide_password_file(), |input: &str| {
     password_file(input);
+    pgpass(input);
     kubeconfig(input);
     let url = input.trim();
     if url_error(url).is_some_and(|error| error.contains(SECRET)) || url.to_lowercase().contains(SECRET) {
@@ -33,7 +34,7 @@ fn assert_hidden(url: &str) {
     assert!(!error.contains(SECRET), "{url:?} shows its password: {error}");
 }
 
-/// sqlx reads the user's password file when it parses a PostgreSQL URL without a password.
+/// Parsing a PostgreSQL URL without a password reads the user's password file.
 fn hide_password_file() {
     // SAFETY: libFuzzer calls this before it starts any thread.
     unsafe {

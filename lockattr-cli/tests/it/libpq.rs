@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use crate::certificate::{Authority, certificate};
 use crate::servers::Server;
-use crate::servers::postgres::{Postgres, execute};
+use crate::servers::postgres::{Postgres, binary_path, execute};
 use crate::support::{User, eventually, exit_code, output_text};
 
 /// `identity` is a file with the server's certificate and key.
@@ -105,14 +105,19 @@ fn a_huge_file_is_rejected_before_connecting() {
     let user = User::new();
     let huge = user.file("huge");
     fs::File::create(&huge).unwrap().set_len(17 << 20).unwrap();
-    let url = "postgres://ann@127.0.0.1:1/app?sslmode=require";
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let url = &format!("postgres://ann@{closed}/app?sslmode=require");
     for name in ["PGPASSFILE", "PGSSLROOTCERT", "PGSSLCERT", "PGSSLKEY"] {
         check_cases(&user, url, &[("", &format!("{name}={}", huge.display()), 64, "16 MiB")]);
     }
     check_cases(&user, url, &[(&format!("ca={}", huge.display()), "", 64, "16 MiB")]);
 
     fs::rename(huge, user.file(".pgpass")).unwrap();
-    let cases = [("", "PGPASSFILE=missing", 64, "16 MiB"), ("password=a", "", 69, "connection refused")];
+    let cases = [
+        ("", "", 64, "16 MiB"),
+        ("", "PGPASSFILE=missing", 69, "connection refused"),
+        ("password=a", "", 69, "connection refused"),
+    ];
     check_cases(&user, url, &cases);
 }
 
@@ -228,4 +233,75 @@ fn the_password_file_is_read_again_and_explained() {
     fs::write(user.file("go"), "").unwrap();
     assert!(running.wait().unwrap().success());
     assert_eq!(User::with_url(&server.url()).state("held"), "free");
+}
+
+#[test]
+fn the_password_file_is_read_as_psql_reads_it() {
+    let server = Server::start(Postgres::default()).unwrap();
+    let hba = "host all postgres 127.0.0.1/32 trust\nhost all ann 127.0.0.1/32 scram-sha-256\nlocal all ann scram-sha-256";
+    fs::write(server.endpoint.directory.join("data/pg_hba.conf"), hba).unwrap();
+    execute(&server.url(), r"create role ann login superuser password 'a:b\'; select pg_reload_conf()")
+        .unwrap();
+    execute(&server.url(), "create database ann").unwrap();
+    let (directory, port) = (server.endpoint.directory.display(), server.endpoint.port);
+    let tcp = format!("postgres://ann@127.0.0.1:{port}");
+    let socket = format!("postgres:///ann?user=ann&port={port}&host={directory}");
+    let any = r"*:*:*:*:a\:b\\";
+
+    // `PASSWORD` stands for the escaped password, and `LATIN` for a byte that is not UTF-8.
+    let cases = [
+        (tcp.clone(), "", format!("127.0.0.1:{port}:ann:ann:PASSWORD"), true),
+        (tcp.clone(), "", "*:*:*:*:PASSWORD:comment".to_owned(), true),
+        (tcp.clone(), "", r"*:*:*:*:\a\:b\".to_owned(), true),
+        (tcp.clone(), "", format!("# cafLATIN\n\n*:*\n{any}\r\r\n"), true),
+        (tcp.clone(), "", format!("*:*:*:\\*:wrong\n*:1:*:*:wrong\n*:*::*:wrong\n{any}"), true),
+        (tcp.clone(), "", format!("*:*:*:ann:wrong\n{any}"), false),
+        (tcp.clone(), "", "localhost:*:*:*:PASSWORD".to_owned(), false),
+        (tcp.clone(), "PGPASSWORD=", any.to_owned(), true),
+        (tcp.clone(), "PGPASSWORD=wrong", any.to_owned(), false),
+        (tcp.clone(), "PGPASSFILE=", any.to_owned(), true),
+        (tcp.clone(), "PGPASSFILE=missing", any.to_owned(), false),
+        (format!("{tcp}?passfile=.pgpass"), "PGPASSFILE=missing", any.to_owned(), true),
+        (format!("{tcp}?password="), "", any.to_owned(), true),
+        (tcp.replace("ann@", "ann:@"), "", any.to_owned(), true),
+        (
+            format!("postgres:///?user=ann&port={port}&hostaddr=127.0.0.1"),
+            "",
+            "127.0.0.1:*:*:*:PASSWORD".to_owned(),
+            true,
+        ),
+        (
+            format!("postgres://ann@[::1]:{port}?hostaddr=127.0.0.1"),
+            "",
+            r"\:\:1:*:*:*:PASSWORD".to_owned(),
+            true,
+        ),
+        (
+            format!("postgres://ann@[::1]:{port}?hostaddr=127.0.0.1"),
+            "",
+            "::1:*:*:*:PASSWORD".to_owned(),
+            true,
+        ),
+        (socket.clone(), "", format!("localhost:*:*:*:wrong\n{directory}:*:*:*:PASSWORD"), true),
+        (socket, "", "localhost:*:*:*:PASSWORD".to_owned(), false),
+    ];
+    for (url, variable, lines, logs_in) in cases {
+        let separator = if url.contains('?') { '&' } else { '?' };
+        let user = User::with_url(&format!("{url}{separator}lockattr_migrate=true"));
+        let lines = lines.replace("PASSWORD", r"a\:b\\");
+        fs::write(
+            user.file(".pgpass"),
+            lines.split("LATIN").map(str::as_bytes).collect::<Vec<_>>().join(&0xe9),
+        )
+        .unwrap();
+        fs::set_permissions(user.file(".pgpass"), fs::Permissions::from_mode(0o600)).unwrap();
+
+        // Debian's wrapper in `PATH` would set `PGHOST`.
+        let mut psql = user.command(binary_path("psql").unwrap());
+        psql.args(["-Xwc", "select", &url]);
+        for mut command in [psql, user.lockattr("run -n -k k -- true")] {
+            let output = command.env("HOME", user.file("")).envs(variable.split_once('=')).output().unwrap();
+            assert_eq!(output.status.success(), logs_in, "{command:?} {lines:?}: {}", output_text(&output));
+        }
+    }
 }

@@ -51,6 +51,18 @@ pub fn password_file(text: &str) {
     }
 }
 
+/// Searches `text` as a `.pgpass`. Once escaped, it is also found as a password.
+pub fn pgpass(text: &str) {
+    let find = |file: &str| {
+        super::backend::postgres::url::pgpass::find_password(file.as_bytes(), ["::1", "a"], ["1", "b", "c"])
+    };
+    find(text);
+    if !text.contains(['\r', '\n']) {
+        let escaped = text.replace('\\', r"\\").replace(':', r"\:");
+        assert_eq!(find(&format!("a:1:*:c:{escaped}:rest")).as_deref(), Some(text));
+    }
+}
+
 /// Parses a kubeconfig, and selects its current context.
 pub fn kubeconfig(text: &str) {
     use super::backend::kubernetes::url::{entries::Entries, kubeconfig::select};

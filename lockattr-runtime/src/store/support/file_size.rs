@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// Far more than a bundle of all public CA certificates.
-const MAX_MIB: u64 = 16;
+pub(crate) const MAX_MIB: u64 = 16;
 
 /// Fails if `path` is a regular file above the limit. It opens nothing, because a pipe can be read only once, and it
 /// leaves a missing file to its reader.

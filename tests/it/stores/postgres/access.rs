@@ -191,7 +191,8 @@ fn no_line_of_a_file_with_passwords_is_logged() {
     if std::env::var_os(CHILD).is_some() {
         log::set_logger(&StderrLogger).unwrap();
         log::set_max_level(log::LevelFilter::Warn);
-        let opened = run(PostgresStore::connect("postgres://ann@127.0.0.1:1/app"));
+        let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let opened = run(PostgresStore::connect(&format!("postgres://ann@{closed}/app")));
         log::warn!("{}", common::retryable_error(opened));
         return;
     }
