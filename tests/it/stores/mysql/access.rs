@@ -6,7 +6,8 @@ use lockattr::Locker;
 use lockattr::store::custom::{Acquired, Released, Store};
 use lockattr::store::{Credentials, Level, MySqlOptions, MySqlStore};
 use lockattr_runtime::store::StoreExt as _;
-use sqlx::Row as _;
+use sqlx::mysql::MySqlPoolOptions;
+use sqlx::{Executor as _, Row as _};
 
 use super::server::Server;
 use crate::servers::mariadb::is_mysql;
@@ -303,4 +304,17 @@ async fn a_store_from_a_pool_has_connections_of_its_own() {
     // The store does not use the pool's own connections.
     pool.close().await;
     assert_eq!(store.release_one(&job, None).await.unwrap(), Released::Released);
+}
+
+#[tokio::test]
+async fn a_pool_that_selects_another_database_must_name_its_table() {
+    let server = Server::start(&[]);
+    server.execute("create database shop").await;
+    let options = MySqlPoolOptions::new().after_connect(|connection, _| {
+        Box::pin(async move { connection.execute(sqlx::raw_sql("use shop")).await.map(drop) })
+    });
+    let pool = options.connect(&server.url()).await.unwrap();
+    let text = common::permanent_error(MySqlStore::from_pool(&pool).migrate().await);
+    assert!(text.contains("database `shop`") && text.contains("use `app`"), "{text}");
+    MySqlOptions::new().table("shop.lockattr_lock").unwrap().from_pool(&pool).migrate().await.unwrap();
 }

@@ -1,8 +1,9 @@
 //! Which schema the lock table is in, and that no second table splits the locks by accident.
 
-use lockattr::LockError;
-use lockattr::store::PostgresStore;
-use sqlx::Row as _;
+use lockattr::store::{PostgresOptions, PostgresStore};
+use lockattr::{LockError, Locker};
+use sqlx::postgres::{PgPool, PgPoolOptions};
+use sqlx::{Executor as _, Row as _};
 
 use super::server::Server;
 use crate::stores::common::permanent_error;
@@ -90,4 +91,52 @@ async fn a_url_schema_that_differs_from_the_lock_tables_is_rejected() {
     server.execute("drop table lockattr_lock; alter role postgres set search_path = app").await;
     connect("schema=app").await.unwrap();
     permanent_error(connect("schema=public").await);
+}
+
+async fn pool_of_one(server: &Server, after_connect: &'static str) -> PgPool {
+    let options = PgPoolOptions::new().max_connections(1).after_connect(move |connection, _| {
+        Box::pin(async move { connection.execute(after_connect).await.map(drop) })
+    });
+    options.connect(&server.url()).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_pool_that_selects_another_schema_must_name_its_table() {
+    let server = server_with_roles().await;
+    for statement in ["set search_path = web", "set role web"] {
+        let pool = pool_of_one(&server, statement).await;
+        let text = permanent_error(PostgresStore::from_pool(&pool).migrate().await);
+        assert!(text.contains("schema `web`") && text.contains("use `public`"), "{text}");
+    }
+    assert!(schemas_with_table(&server).await.is_empty());
+
+    server.store().await;
+    let pool = pool_of_one(&server, "set search_path = web").await;
+    let error = Locker::new(PostgresStore::from_pool(&pool)).lock("k").acquire().await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("after_connect"), "{error}");
+    for table in ["public.lockattr_lock", "web.lockattr_lock"] {
+        PostgresOptions::new().table(table).unwrap().from_pool(&pool).migrate().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_pool_is_checked_without_the_catalog() {
+    let server = server_with_roles().await;
+    migrate_as(&server, "web", "").await.unwrap();
+    server.execute("revoke execute on function to_regclass from public").await;
+    let pool = PgPool::connect(&server.url_as("web", "")).await.unwrap();
+    PostgresStore::from_pool(&pool).migrate().await.unwrap();
+
+    let pool = pool_of_one(&server, "set role web").await;
+    let text = permanent_error(PostgresStore::from_pool(&pool).migrate().await);
+    assert!(text.contains("schema `web`"), "{text}");
+}
+
+#[tokio::test]
+async fn an_exhausted_pool_that_finds_the_same_table_is_accepted() {
+    let server = server_with_roles().await;
+    server.store().await;
+    let pool = pool_of_one(&server, "set search_path = web, public").await;
+    let _transaction = pool.begin().await.unwrap();
+    Locker::new(PostgresStore::from_pool(&pool)).lock("k").run(async |_| ()).await.unwrap();
 }

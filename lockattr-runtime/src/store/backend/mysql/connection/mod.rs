@@ -2,6 +2,7 @@
 
 mod marker;
 
+use sqlx::Row as _;
 use sqlx::error::DatabaseError;
 use sqlx::mysql::{MySql, MySqlConnectOptions, MySqlSslMode};
 
@@ -11,7 +12,7 @@ use super::error::{
 };
 use super::queries;
 use crate::rt::future::BoxFuture;
-use crate::store::support::sql::SqlDriver;
+use crate::store::support::sql::{SqlDriver, TableName};
 use crate::store::support::tls::PemContents;
 
 impl SqlDriver for MySql {
@@ -20,6 +21,7 @@ impl SqlDriver for MySql {
     type SessionState = ();
 
     const PRODUCT_NAME: &'static str = "MySQL";
+    const SCHEMA_WORD: &'static str = "database";
     const TLS_FEATURE: &'static str = "mysql-tls";
     const CERTIFICATE_NAME_ADVICE: &'static str = "add `tls-sni-servername=` with the certificate's name";
     const URL_PARAMETERS: &'static str = "`lockattr_table=`, `lockattr_connections=`, `lockattr_migrate=`, `lockattr_grace=` and `lockattr_password_file=`";
@@ -47,6 +49,16 @@ impl SqlDriver for MySql {
         request: String,
     ) -> BoxFuture<'a, Result<Vec<Self::Row>, sqlx::Error>> {
         Self::fetch(connection, request)
+    }
+
+    fn read_schema<'a>(
+        connection: &'a mut Self::Connection,
+        _: &'a TableName,
+    ) -> BoxFuture<'a, Result<String, sqlx::Error>> {
+        Box::pin(async move {
+            let query = format!("{}select cast(coalesce(database(), '') as char)", queries::ROUTE_TO_PRIMARY);
+            Self::fetch(connection, query).await?.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
+        })
     }
 
     fn host_to_resolve(options: &MySqlConnectOptions) -> Option<&str> {
