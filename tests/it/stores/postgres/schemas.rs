@@ -47,6 +47,27 @@ async fn a_second_table_must_be_chosen_by_name_or_by_search_path() {
 }
 
 #[tokio::test]
+async fn roles_that_start_together_get_one_table() {
+    let server = server_with_roles().await;
+    let slow_creation = "create function linger() returns event_trigger language plpgsql as \
+                         $$ begin perform pg_sleep(0.5); end $$; \
+                         create event trigger linger on ddl_command_end execute procedure linger()";
+    server.execute(slow_creation).await;
+    let (web, worker) = tokio::join!(migrate_as(&server, "web", ""), migrate_as(&server, "worker", ""));
+    assert_eq!(schemas_with_table(&server).await.len(), 1);
+    assert_ne!(web.is_ok(), worker.is_ok());
+    let text = permanent_error(web.and(worker));
+    assert!(text.contains("already has a lock table"), "{text}");
+}
+
+#[tokio::test]
+async fn a_role_without_advisory_locks_creates_its_table() {
+    let server = server_with_roles().await;
+    server.execute("revoke execute on function pg_advisory_xact_lock(bigint) from public").await;
+    migrate_as(&server, "web", "").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_role_does_not_hide_a_table_that_it_may_not_use() {
     let server = server_with_roles().await;
     server.store().await;
