@@ -1,10 +1,13 @@
 //! The promotion of a MariaDB or MySQL replica.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use lockattr::store::MySqlStore;
 use lockattr::store::custom::{ListRequest, Store};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until};
 use crate::servers::mariadb::{MariaDb, is_mysql};
@@ -86,4 +89,55 @@ async fn a_lone_server_gets_no_marker_and_no_grace_period() {
     assert_no_grace(&server.url()).await;
     assert!(!has_row(&server, MARKER).await);
     holders.assert_kept_against(&connect(&server.url()).await).await;
+}
+
+/// The URL of a proxy that shows Galera's provider among the server's variables, and `wsrep_on` only if it has a value.
+async fn url_with_galera_provider(server: &Server, wsrep_on: Option<&str>) -> String {
+    let table = format!("{}_schema.global_variables", if is_mysql() { "performance" } else { "information" });
+    let view = format!(
+        "(select lower(variable_name) as variable_name, variable_value from {table} where variable_name not like \
+         'wsrep%' union all select 'wsrep_provider', 'libgalera_smm.so'{}) v",
+        wsrep_on.map_or_default(|value| format!(" union all select 'wsrep_on', '{value}'"))
+    );
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (url, upstream) = (server.url_at(listener.local_addr().unwrap()), server.endpoint.address());
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut requests, mut to_client) = client.into_split();
+            let (mut responses, mut to_server) = TcpStream::connect(upstream).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+            let (table, view) = (table.clone(), view.clone());
+            tokio::spawn(async move {
+                // A packet begins with three bytes of length and its number. A query is the first, of type 3.
+                while let Ok(head) = requests.read_u32_le().await {
+                    let mut body = vec![0; usize::try_from(head & 0xff_ffff).unwrap()];
+                    requests.read_exact(&mut body).await?;
+                    if head >> 24 == 0 && body[0] == 3 {
+                        let query = String::from_utf8(body).unwrap().replace(&table, &view);
+                        body = query.replace("show variables", &format!("select * from {view}")).into_bytes();
+                    }
+                    let head = (head & 0xff00_0000) | u32::try_from(body.len()).unwrap();
+                    to_server.write_all(&[&head.to_le_bytes()[..], &body[..]].concat()).await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn another_node_of_a_cluster_starts_no_grace_period() {
+    let (pair, url) = start_pair().await;
+    // Percona, MariaDB Galera, and a MariaDB that only has Galera installed.
+    for (wsrep_on, id) in [(None, 11), (Some("ON"), 12), (Some("OFF"), 13)] {
+        assert_no_grace(&url).await;
+        assert!(has_row(&pair.primary, &format!("set global server_id = {id}; {MARKER}")).await);
+        let node = url_with_galera_provider(&pair.primary, wsrep_on).await;
+        if wsrep_on == Some("OFF") {
+            assert_grace(&node).await;
+        } else {
+            assert_no_grace(&node).await;
+        }
+    }
 }

@@ -28,9 +28,11 @@ impl MarkerQueries for MySql {
         let is_in_grace =
             format!("({CLOCK} between granted_at and granted_at + interval ttl_us microsecond)");
         // The nodes of these clusters lose nothing, and balancing among their IDs would never end the grace period.
+        // Percona has no global `wsrep_on`, and a MariaDB that has it off is no node, whatever its provider.
         let is_cluster = format!(
-            "exists (select 1 from {VARIABLES} where variable_name in ('wsrep_on', 'group_replication_group_name', \
-             'aurora_version') and variable_value not in ('', 'OFF'))"
+            "exists (select 1 from {VARIABLES} where variable_name in ('wsrep_provider', 'group_replication_group_name', \
+             'aurora_version') and variable_value not in ('', 'none')) \
+             and not exists (select 1 from {VARIABLES} where variable_name = 'wsrep_on' and variable_value = 'OFF')"
         );
         let is_synchronous = format!(
             "(select count(*) >= 3 from {VARIABLES} where variable_name rlike '^rpl_semi_sync_(master|source)_' and case \
