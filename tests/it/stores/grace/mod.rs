@@ -49,6 +49,19 @@ async fn assert_grace(url: &str) {
     );
 }
 
+/// A locker whose calls fail in a grace period, and which has just checked its server.
+async fn impatient_locker(url: &str) -> Locker {
+    let locker = Locker::connect(&with_parameter(url, "lockattr_grace=3000")).await.unwrap();
+    locker.lock("first").run(async |_| ()).await.unwrap();
+    locker
+}
+
+async fn assert_grace_once_check_is_old(locker: &Locker) {
+    sleep(Duration::from_millis(1100)).await;
+    let error = locker.lock("second").acquire().await.unwrap_err().to_string();
+    assert!(error.contains("grace period"), "{error}");
+}
+
 async fn audit_text(store: &impl Store) -> String {
     format!("{:?}", store.audit().await.unwrap())
 }

@@ -9,7 +9,10 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, MySqlConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until};
+use super::{
+    Holders, assert_grace, assert_grace_once_check_is_old, assert_no_grace, audit_text, connect,
+    impatient_locker, wait_until,
+};
 use crate::servers::mariadb::{MariaDb, is_mysql};
 use crate::servers::pair::Pair;
 use crate::servers::{Program as _, Server};
@@ -140,4 +143,25 @@ async fn another_node_of_a_cluster_starts_no_grace_period() {
             assert_no_grace(&node).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_holder_reads_only_the_marker() {
+    let (pair, url) = start_pair().await;
+    let _guard = connect(&url).await.lock("k").acquire().await.unwrap();
+    assert!(
+        has_row(&pair.primary, "set global log_output = 'TABLE', global general_log = 1; select 1").await
+    );
+    let logged =
+        |tag| format!("select 1 from mysql.general_log where argument like concat('%lockattr: ', '{tag}%')");
+    wait_until(async || has_row(&pair.primary, &format!("{} limit 2, 1", logged("epoch"))).await).await;
+    assert!(!has_row(&pair.primary, &logged("marker")).await);
+}
+
+#[tokio::test]
+async fn a_promotion_behind_an_open_connection_is_noticed() {
+    let (pair, url) = start_pair().await;
+    let locker = impatient_locker(&url).await;
+    assert!(has_row(&pair.primary, "set global server_id = 7; select 1").await);
+    assert_grace_once_check_is_old(&locker).await;
 }

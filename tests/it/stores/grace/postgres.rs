@@ -9,12 +9,18 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use tokio::task::JoinSet;
 
 use super::relay::Relay;
-use super::{Holders, assert_grace, assert_no_grace, audit_text, connect, wait_until, with_parameter};
+use super::{
+    Holders, assert_grace, assert_grace_once_check_is_old, assert_no_grace, audit_text, connect,
+    impatient_locker, wait_until, with_parameter,
+};
 use crate::servers::pair::Pair;
 use crate::servers::postgres::{PgBouncer, Postgres};
 use crate::servers::{Program as _, Server, proxy};
 
 const MARKER: &str = "select from lockattr_lock where lock_key like E'\\x01server:%'";
+/// Makes the server look promoted, without ending its sessions.
+const CHANGE_TIMELINE: &str = "alter function pg_walfile_name rename to hidden; \
+    create function pg_catalog.pg_walfile_name(pg_lsn) returns text language sql as $$ select '00000002' $$";
 
 /// Runs `statements` as the superuser, and returns whether they succeed with a row.
 async fn has_row(server: &Server, statements: &str) -> bool {
@@ -26,11 +32,12 @@ async fn has_row(server: &Server, statements: &str) -> bool {
 }
 
 /// The server must log its statements.
+fn count_in_log(server: &Server, text: &str) -> usize {
+    std::fs::read_to_string(server.endpoint.directory.join("log")).unwrap().matches(text).count()
+}
+
 fn count_checks(server: &Server) -> usize {
-    std::fs::read_to_string(server.endpoint.directory.join("log"))
-        .unwrap()
-        .matches("lockattr: marker")
-        .count()
+    count_in_log(server, "lockattr: marker") + count_in_log(server, "lockattr: epoch")
 }
 
 /// A pair whose standby has the marker.
@@ -202,6 +209,28 @@ async fn a_denied_or_failing_function_turns_the_protection_off_and_the_audit_say
         assert_eq!(text.contains("no grace period"), !damage.is_empty(), "{damage}: {text}");
         has_row(&pair.primary, repair).await;
     }
+}
+
+#[tokio::test]
+async fn a_holder_reads_only_the_marker() {
+    let pair = start_pair().await;
+    assert!(has_row(&pair.primary, "alter role postgres set log_statement = 'all'; select").await);
+    for url in [pair.primary.url(), url_of_both(&pair)] {
+        let guard = connect(&url).await.lock("k").acquire().await.unwrap();
+        let counts = || ["lockattr: marker", "lockattr: epoch"].map(|tag| count_in_log(&pair.primary, tag));
+        let [full, brief] = counts();
+        wait_until(async || counts()[1] >= brief + 3).await;
+        assert_eq!(counts()[0], full);
+        guard.release().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_promotion_behind_an_open_connection_is_noticed() {
+    let pair = start_pair().await;
+    let locker = impatient_locker(&pair.primary.url()).await;
+    assert!(has_row(&pair.primary, &format!("{CHANGE_TIMELINE}; select")).await);
+    assert_grace_once_check_is_old(&locker).await;
 }
 
 mod slow {

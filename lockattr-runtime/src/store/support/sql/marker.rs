@@ -25,6 +25,10 @@ pub(crate) enum MarkerRequest {
 pub(crate) trait MarkerQueries: Database {
     fn marker_sql(request: MarkerRequest, table: &TableName, has_several_hosts: bool) -> String;
 
+    /// A query that reads only the marker's row and the server's epoch, which costs the server far less than a `Read`. It
+    /// returns the same values but `step`, and no row if the marker is missing or does not match the server.
+    fn matching_marker_sql(table: &TableName, has_several_hosts: bool) -> String;
+
     /// A query that returns a row if the server has a marker of `cluster` with an epoch above `epoch`. Only a backend whose
     /// URLs have several hosts needs it. Its marker's row also has the server's `cluster` and `server_epoch`, and
     /// `has_restarted` since the marker was written.

@@ -21,8 +21,8 @@ use crate::store::dispatch::Priority;
 use crate::store::support::audit::Protection;
 use crate::time::Moment;
 
-/// A server without an asynchronous replica is only checked for its first one.
-const MAX_CHECK_AGE_WITHOUT_REPLICA: Duration = Duration::from_secs(60);
+/// How often the server's replicas and settings are read. Without an asynchronous replica, there is no other check.
+const MAX_FULL_CHECK_AGE: Duration = Duration::from_secs(60);
 /// A check that takes longer may be on a dead connection, so the next caller starts another.
 const MAX_SHARED_CHECK_TIME: Duration = Duration::from_millis(1250);
 const UNAVAILABLE: Protection =
@@ -46,6 +46,8 @@ pub(super) struct MonitorState {
 #[derive(Clone, Copy)]
 pub(super) struct Check {
     sent: Moment,
+    /// When the last check was sent that read more than the marker's row and the server's epoch.
+    full_check_sent: Moment,
     /// How many connections the pool had opened by then. Any later one may lead to another server.
     logins: u64,
     epoch: Option<(i64, i64)>,
@@ -56,8 +58,12 @@ pub(super) struct Check {
 
 impl Check {
     fn max_age(&self, occasion: Occasion) -> Duration {
-        if self.is_replicated { occasion.max_check_age() } else { MAX_CHECK_AGE_WITHOUT_REPLICA }
+        if self.is_replicated { occasion.max_check_age() } else { MAX_FULL_CHECK_AGE }
     }
+}
+
+fn read_epoch<D: Dialect>(rows: &[D::Row]) -> Option<(i64, i64)> {
+    D::last_integer(rows, "epoch").zip(D::last_integer(rows, "since_ms"))
 }
 
 impl<D: Dialect> SqlStore<D> {
@@ -143,7 +149,11 @@ impl<D: Dialect> SqlStore<D> {
 
     async fn check_marker(self) -> StoreResult<()> {
         let start = Arc::new(OnceLock::new());
-        let mut rows = self.query_marker(MarkerRequest::Read, &start).await;
+        let (mut rows, full_check_sent) = match self.confirm_last_check(&start).await.transpose() {
+            Some(Ok((rows, full_check_sent))) => (Ok(rows), Some(full_check_sent)),
+            Some(Err(failed)) => (Err(failed), None),
+            None => (self.query_marker(MarkerRequest::Read, &start).await, None),
+        };
         if let Some(step @ 1..) = rows.as_ref().ok().and_then(|rows| D::last_integer(rows, "step")) {
             let update = if step == 1 { MarkerRequest::Write } else { MarkerRequest::Delete };
             rows = self.query_marker(update, &start).await;
@@ -162,8 +172,9 @@ impl<D: Dialect> SqlStore<D> {
         let (sent, logins) = start.get().copied().unwrap_or_default();
         self.record_check(Check {
             sent,
+            full_check_sent: full_check_sent.unwrap_or(sent),
             logins,
-            epoch: get("epoch").zip(get("since_ms")),
+            epoch: read_epoch::<D>(&rows),
             is_replicated: get("is_replicated") == Some(1),
             is_unavailable: rows.is_empty(),
             grace_end: Moment::now() + left,
@@ -171,16 +182,47 @@ impl<D: Dialect> SqlStore<D> {
         Ok(())
     }
 
-    /// Sets `start` once the request has a connection, so that its own login is counted.
+    /// Returns the marker's row and the time of the last full check, unless a change, a login or its age calls for another.
+    ///
+    /// A proxy can switch servers without a login, and nobody may have updated the marker yet. So the query still compares
+    /// it with the server's epoch.
+    async fn confirm_last_check(
+        &self,
+        start: &Arc<OnceLock<(Moment, u64)>>,
+    ) -> Result<Option<(Vec<D::Row>, Moment)>, QueryError> {
+        let is_usable = |last: &Check| {
+            last.is_replicated
+                && last.logins == self.pool.connector.logins.load(Ordering::Acquire)
+                && Moment::now().since(last.full_check_sent) < MAX_FULL_CHECK_AGE
+        };
+        let Some(last) = self.monitor.last.lock().filter(is_usable) else { return Ok(None) };
+        let query = D::matching_marker_sql(&self.table, self.monitor.has_several_hosts);
+        let rows = self.send_check(query, start).await?;
+        // The query itself may have logged in.
+        let is_confirmed = is_usable(&last)
+            && read_epoch::<D>(&rows) == last.epoch
+            && D::last_integer(&rows, "is_replicated") == Some(1);
+        Ok(is_confirmed.then_some((rows, last.full_check_sent)))
+    }
+
     async fn query_marker(
         &self,
         request: MarkerRequest,
         start: &Arc<OnceLock<(Moment, u64)>>,
     ) -> Result<Vec<D::Row>, QueryError> {
+        self.send_check(D::marker_sql(request, &self.table, self.monitor.has_several_hosts), start).await
+    }
+
+    /// Sets `start` once the request has a connection, so that its own login is counted.
+    async fn send_check(
+        &self,
+        statements: String,
+        start: &Arc<OnceLock<(Moment, u64)>>,
+    ) -> Result<Vec<D::Row>, QueryError> {
         let (store, start) = (self.clone(), Arc::clone(start));
         let build_sql = move || {
             start.get_or_init(|| (Moment::now(), store.pool.connector.logins.load(Ordering::Acquire)));
-            Some(D::marker_sql(request, &store.table, store.monitor.has_several_hosts).into())
+            Some(statements.clone().into())
         };
         self.pool.send_query(Box::new(build_sql), QueryKind::Probe).await
     }

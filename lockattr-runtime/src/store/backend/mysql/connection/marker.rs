@@ -22,6 +22,14 @@ const HAS_REPLICA: &str = "/*M! (select variable_value > 0 from information_sche
     where command like 'Binlog Dump%') or not exists (select 1 from information_schema.user_privileges where \
     privilege_type = 'PROCESS' and cast(replace(grantee, char(39), '') as binary) = cast(current_user() as binary))) */";
 
+fn values_sql() -> String {
+    format!(
+        "pid as epoch, ttl_us div 1000 as grace_ms, {} div 1000 as since_ms, \
+         timestampdiff(microsecond, granted_at, {CLOCK}) div 1000 as age_ms, idle_since > {CLOCK} as is_replicated",
+        unix_micros_sql("granted_at")
+    )
+}
+
 impl MarkerQueries for MySql {
     fn marker_sql(request: MarkerRequest, table: &TableName, _: bool) -> String {
         let table = table.quoted();
@@ -58,13 +66,19 @@ impl MarkerQueries for MySql {
         };
 
         format!(
-            "{first}select /* lockattr: marker */ pid as epoch, ttl_us div 1000 as grace_ms, \
-             {since} div 1000 as since_ms, timestampdiff(microsecond, granted_at, {CLOCK}) div 1000 as age_ms, \
-             idle_since > {CLOCK} as is_replicated, cast(case when pid is null and not ({HAS_REPLICA}) then 0 \
+            "{first}select /* lockattr: marker */ {values}, cast(case when pid is null and not ({HAS_REPLICA}) then 0 \
              when {is_cluster} then 2 * (not {is_in_grace}) when pid <> @@global.server_id then 1 \
              when {is_synchronous} then 2 * (not {is_in_grace}) when idle_since > {CLOCK} + interval 23 hour then 0 \
              else {HAS_REPLICA} end as signed) as step from (select 1) one left join {table} on lock_key = {KEY}",
-            since = unix_micros_sql("granted_at"),
+            values = values_sql(),
+        )
+    }
+
+    fn matching_marker_sql(table: &TableName, _: bool) -> String {
+        format!(
+            "{ROUTE_TO_PRIMARY}select /* lockattr: epoch */ {} from {} where lock_key = {KEY} and pid = @@global.server_id",
+            values_sql(),
+            table.quoted()
         )
     }
 

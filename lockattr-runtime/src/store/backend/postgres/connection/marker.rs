@@ -22,6 +22,10 @@ const GRACE_US: &str = "(select case count(*) when 2 then 10000000 else 20000000
     where name in ('DateStyle', 'TimeZone') and source = 'client')";
 const IS_IN_GRACE: &str =
     "(clock_timestamp() between l.granted_at and l.granted_at + l.ttl_us * interval '1 microsecond')";
+const VALUES: &str = "l.pid as epoch, l.ttl_us / 1000 as grace_ms, \
+    (extract(epoch from l.granted_at) * 1000)::bigint as since_ms, \
+    (extract(epoch from clock_timestamp() - l.granted_at) * 1000)::bigint as age_ms, \
+    (l.idle_since > clock_timestamp() + interval '1 min')::int::bigint as is_replicated";
 /// The classes of errors from a missing function or privilege, a policy, a constraint or a trigger.
 const UNAVAILABLE_CODES: [&str; 9] = ["0A", "22", "23", "42", "44", "55000", "58", "P0", "XX"];
 
@@ -50,10 +54,7 @@ impl MarkerQueries for Postgres {
 
         // A standby is sent the deletion because that fails as read-only, which closes the connections.
         format!(
-            "{begin}{update}select /* lockattr: marker */ l.pid as epoch, l.ttl_us / 1000 as grace_ms, \
-             (extract(epoch from l.granted_at) * 1000)::bigint as since_ms, \
-             (extract(epoch from clock_timestamp() - l.granted_at) * 1000)::bigint as age_ms, \
-             (l.idle_since > clock_timestamp() + interval '1 min')::int::bigint as is_replicated, \
+            "{begin}{update}select /* lockattr: marker */ {VALUES}, \
              case when pg_is_in_recovery() then 2 when l.pid is not null and l.pid <> {TIMELINE} then 1 \
              when {IS_SYNCHRONOUS} then case when not {IS_IN_GRACE} then 2 end when {has_restarted} then 1 \
              when l.host = {START} and l.idle_since > clock_timestamp() + interval '23 h' and l.ttl_us >= {GRACE_US} then 0 \
@@ -61,6 +62,16 @@ impl MarkerQueries for Postgres {
              case when {has_several_hosts} and not pg_is_in_recovery() then {TIMELINE} end as server_epoch, \
              ({has_restarted} and not {IS_SYNCHRONOUS})::int::bigint as has_restarted \
              from (select) one left join {table} l on l.lock_key = {key}"
+        )
+    }
+
+    fn matching_marker_sql(table: &TableName, has_several_hosts: bool) -> String {
+        let (begin, table) = (begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT), table.quoted());
+        // Reading the timeline fails on a standby.
+        format!(
+            "{begin}select /* lockattr: epoch */ {VALUES} from {table} l where l.lock_key = ({KEY_PREFIX} || {CLUSTER}) \
+             and case when not pg_is_in_recovery() then l.pid = {TIMELINE} end \
+             and (not {has_several_hosts} or l.host = {START})"
         )
     }
 
