@@ -233,6 +233,25 @@ async fn a_promotion_behind_an_open_connection_is_noticed() {
     assert_grace_once_check_is_old(&locker).await;
 }
 
+#[tokio::test]
+async fn a_retry_after_a_connection_error_is_not_granted_in_the_grace_period() {
+    let pair = start_pair().await;
+    let locker = impatient_locker(&pair.primary.url()).await;
+    let others = "from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()";
+    assert!(
+        has_row(&pair.primary, &format!("{CHANGE_TIMELINE}; select pg_terminate_backend(pid) {others}"))
+            .await
+    );
+    wait_until(async || !has_row(&pair.primary, &format!("select {others}")).await).await;
+
+    let error = locker.lock("second").wait(Duration::from_secs(3)).acquire().await.unwrap_err().to_string();
+    assert!(error.contains("grace period"), "{error}");
+    assert!(
+        !has_row(&pair.primary, "select from lockattr_lock where lock_key like '%second' and token > 0")
+            .await
+    );
+}
+
 mod slow {
     use super::*;
 

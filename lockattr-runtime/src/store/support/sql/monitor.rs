@@ -48,8 +48,8 @@ pub(super) struct Check {
     sent: Moment,
     /// When the last check was sent that read more than the marker's row and the server's epoch.
     full_check_sent: Moment,
-    /// How many connections the pool had opened by then. Any later one may lead to another server.
-    logins: u64,
+    /// The pool's generation by then.
+    generation: u64,
     epoch: Option<(i64, i64)>,
     is_replicated: bool,
     is_unavailable: bool,
@@ -95,8 +95,8 @@ impl<D: Dialect> SqlStore<D> {
 
     fn grace_if_checked(&self, occasion: Occasion) -> Option<Duration> {
         let (check, now) = ((*self.monitor.last.lock())?, Moment::now());
-        let is_current = check.logins == self.pool.connector.logins.load(Ordering::Acquire)
-            && now.since(check.sent) < check.max_age(occasion);
+        let is_current =
+            check.generation == self.pool.generation() && now.since(check.sent) < check.max_age(occasion);
         is_current.then(|| now.until(check.grace_end))
     }
 
@@ -132,7 +132,7 @@ impl<D: Dialect> SqlStore<D> {
         }
         *running_since = Some(now);
 
-        // Only a check for a granted lease may overtake the acquisitions, and log in while logins are rejected.
+        // Only a check for a granted lease may overtake the acquisitions, and log in while generation are rejected.
         let priority = if occasion == Occasion::BeforeRequest {
             Priority::Acquisition(Owner::random())
         } else {
@@ -169,11 +169,11 @@ impl<D: Dialect> SqlStore<D> {
         let time = |column| get(column)?.try_into().ok().map(Duration::from_millis);
         let left = self.monitor.grace.or(time("grace_ms")).zip(time("age_ms"));
         let left = left.map_or(Duration::ZERO, |(length, age)| length.saturating_sub(age));
-        let (sent, logins) = start.get().copied().unwrap_or_default();
+        let (sent, generation) = start.get().copied().unwrap_or_default();
         self.record_check(Check {
             sent,
             full_check_sent: full_check_sent.unwrap_or(sent),
-            logins,
+            generation,
             epoch: read_epoch::<D>(&rows),
             is_replicated: get("is_replicated") == Some(1),
             is_unavailable: rows.is_empty(),
@@ -192,7 +192,7 @@ impl<D: Dialect> SqlStore<D> {
     ) -> Result<Option<(Vec<D::Row>, Moment)>, QueryError> {
         let is_usable = |last: &Check| {
             last.is_replicated
-                && last.logins == self.pool.connector.logins.load(Ordering::Acquire)
+                && last.generation == self.pool.generation()
                 && Moment::now().since(last.full_check_sent) < MAX_FULL_CHECK_AGE
         };
         let Some(last) = self.monitor.last.lock().filter(is_usable) else { return Ok(None) };
@@ -221,7 +221,7 @@ impl<D: Dialect> SqlStore<D> {
     ) -> Result<Vec<D::Row>, QueryError> {
         let (store, start) = (self.clone(), Arc::clone(start));
         let build_sql = move || {
-            start.get_or_init(|| (Moment::now(), store.pool.connector.logins.load(Ordering::Acquire)));
+            start.get_or_init(|| (Moment::now(), store.pool.generation()));
             Some(statements.clone().into())
         };
         self.pool.send_query(Box::new(build_sql), QueryKind::Probe).await
