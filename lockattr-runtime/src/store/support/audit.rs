@@ -6,6 +6,15 @@ use crate::store::contract::{Finding, Level};
 pub(crate) const FEW_MEMBERS_FINDING: &str = "the cluster has fewer than three members, so locking stops while one is down, \
                                       and a single member loses all locks with its disk; add members";
 
+/// The finding for replicas that may lag on a SQL server that keeps no marker. They need not be candidates for a failover,
+/// so the level stays.
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+pub(crate) fn unprotected_replica_finding(cause: &str, remedy: &str) -> Finding {
+    let text =
+        format!("{cause}, so promoting one that lags can lose locks, and no grace period follows; {remedy}");
+    Finding::new(Level::P2, text).for_setup()
+}
+
 /// Whether a grace period keeps a lost lock from getting a second holder.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Protection {

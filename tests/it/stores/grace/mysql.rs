@@ -165,3 +165,14 @@ async fn a_promotion_behind_an_open_connection_is_noticed() {
     assert!(has_row(&pair.primary, "set global server_id = 7; select 1").await);
     assert_grace_once_check_is_old(&locker).await;
 }
+
+#[tokio::test]
+async fn the_audit_claims_no_grace_period_for_a_replica_beside_a_cluster() {
+    let (pair, _) = start_pair().await;
+    for (wsrep_on, is_protected) in [(None, false), (Some("ON"), false), (Some("OFF"), true)] {
+        let url = url_with_galera_provider(&pair.primary, wsrep_on).await;
+        let text = audit_text(&MySqlStore::connect(&url).await.unwrap()).await;
+        assert_eq!(text.contains("can cancel holders"), is_protected, "{text}");
+        assert_eq!(text.contains("no grace period follows"), !is_protected, "{text}");
+    }
+}

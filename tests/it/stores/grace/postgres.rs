@@ -252,6 +252,27 @@ async fn a_retry_after_a_connection_error_is_not_granted_in_the_grace_period() {
     );
 }
 
+#[tokio::test]
+async fn the_audit_notes_a_standby_that_commits_do_not_wait_for() {
+    let pair = start_pair().await;
+    let _second =
+        Server::start(Postgres::standby_of(Postgres::default().url(pair.primary.endpoint.address())))
+            .unwrap();
+    let setup = "create role app login; grant select, insert, update, delete on lockattr_lock to app; select";
+    assert!(has_row(&pair.primary, setup).await);
+    let store = PostgresStore::connect(&pair.primary.url().replace("postgres@", "app@")).await.unwrap();
+    let both = "select from pg_stat_replication where state = 'streaming' offset 1";
+    wait_until(async || has_row(&pair.primary, both).await).await;
+
+    for (names, is_noted) in [("*", true), ("2(*)", false), ("ANY 1 (*)", true), ("first 2 (*)", false)] {
+        has_row(&pair.primary, &format!("alter system set synchronous_standby_names = '{names}'")).await;
+        pair.primary.reload().unwrap();
+        let is_set = format!("select where current_setting('synchronous_standby_names') = '{names}'");
+        wait_until(async || has_row(&pair.primary, &is_set).await).await;
+        wait_until(async || audit_text(&store).await.contains("no grace period follows") == is_noted).await;
+    }
+}
+
 mod slow {
     use super::*;
 
