@@ -343,8 +343,8 @@ async fn a_hold_that_is_unconfirmed_when_the_grace_period_ends_is_lost() {
     let is_running = Arc::new(());
     let (request, body) = (locker.lock("idle").expires(Process::TTL), Arc::clone(&is_running));
     let call = tokio::spawn(request.run(async move |_| {
-        let _body = body;
         pending::<()>().await;
+        drop(body);
     }));
     sleep(Duration::from_secs(1)).await;
 
