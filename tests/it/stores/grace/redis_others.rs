@@ -158,6 +158,11 @@ async fn require_checks_the_marker_under_the_lockers_own_prefix() {
     }
     assert_eq!(send(&server, &["DBSIZE"]), ":0\r\n");
 
+    let narrow = connected.clone().prefix("narrow:").unwrap();
+    let lock = async || narrow.lock("order:1").acquire().await.unwrap().release().await.unwrap();
+    lock().await;
     send(&server, &["ACL", "SETUSER", "app", "~narrow:?server*"]);
     require(&connected, "narrow:").await.unwrap();
+    lock().await;
+    assert_eq!(send(&server, &["EXISTS", "narrow:\u{1f}server"]), ":1\r\n");
 }

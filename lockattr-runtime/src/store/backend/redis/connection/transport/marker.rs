@@ -43,7 +43,8 @@ pub(crate) fn describe_denial(prefix: &str) -> String {
     let pattern = prefix.replace(['*', '[', ']', '\\', ' ', '"', '\''], "?");
     format!(
         "there is no grace period, so a lock that the server loses can get a second holder: {DENIED}; add \
-         `~{pattern}?server*` to its ACL, which must also allow `HMGET` and `HSET` in scripts"
+         `~{pattern}?server*` to its ACL, which must also allow `HMGET` and `HSET` in scripts, and restart \
+         the process"
     )
 }
 
@@ -54,7 +55,11 @@ pub(crate) async fn is_denied(node: &Arc<Node>, key: &str) -> Result<bool, Store
         .send(redis::cmd("EVAL").arg("return #redis.call('HMGET', KEYS[1], 'run')").arg(1).arg(key))
         .await
     {
-        Ok(_) => Ok(false),
+        Ok(_) => {
+            // An ACL changes without a new connection, and the audit must not claim what a cached denial turns off.
+            connection.checks.last.lock().retain(|_, check| check.sent != Moment::NEVER);
+            Ok(false)
+        }
         Err(error) if error.code().is_some() => Ok(error::is_denied(&error)),
         Err(error) => {
             node.handle_request_error(&connection, &error);
