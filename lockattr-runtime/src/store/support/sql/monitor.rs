@@ -132,7 +132,7 @@ impl<D: Dialect> SqlStore<D> {
         }
         *running_since = Some(now);
 
-        // Only a check for a granted lease may overtake the acquisitions, and log in while generation are rejected.
+        // Only a check for a granted lease may overtake the acquisitions, and log in while logins are rejected.
         let priority = if occasion == Occasion::BeforeRequest {
             Priority::Acquisition(Owner::random())
         } else {
