@@ -88,6 +88,16 @@ async fn holders_keep_the_locks_that_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn holders_keep_surviving_locks_while_the_required_replica_is_away() {
+    let mut primary = Server::start(Redis::durable()).unwrap();
+    let replica = Server::start(Redis::replica_of(primary.endpoint.port)).unwrap();
+    let holders = Holders::of_each_kind(&connect(&with_parameter(&primary.url(), "replicas=1")).await).await;
+    drop(replica);
+    crash(&mut primary, Redis::durable());
+    holders.assert_kept_against(&connect(&primary.url()).await).await;
+}
+
+#[tokio::test]
 async fn a_flush_stops_the_holders_and_starts_no_grace_period() {
     let server = start();
     let holders = Holders::exclusive(&connect(&server.url()).await).await;

@@ -137,7 +137,10 @@ impl ServerMonitor for Monitor {
     }
 
     fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration> {
-        self.known_node(lease)?.open_connection()?.time_to_confirm(prefix(lease), confirmed_at)
+        // With `replicas`, even a surviving lease is not renewed until they have resynchronized, which by default takes
+        // longer than the grace period. No grant succeeds until then either, and a lost lease is reported at once.
+        let node = self.known_node(lease).filter(|node| node.required_replica_acks() == 0)?;
+        node.open_connection()?.time_to_confirm(prefix(lease), confirmed_at)
     }
 }
 
