@@ -18,6 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The next check may reach a new server, so it must not wait long for a silent one.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(1250);
 /// An unconfirmed hold ends this long before the grace period. The check's response took time, and so does stopping.
+/// A holder that arrives later keeps half of what is left for its renewal.
 const STOP_MARGIN: Duration = Duration::from_millis(250);
 
 /// Starts the checks, unless they are running or the store has none. The caller's hold must be in the lease table.
@@ -67,7 +68,7 @@ fn confirm_earlier_holds(inner: &LockerInner, monitor: &dyn ServerMonitor) {
         // first, and leaves for last the ones that have most likely survived.
         let lead = Duration::from_nanos(older_holds);
         let left = hold.leases.iter().filter_map(|lease| monitor.time_to_confirm(lease, confirmed_at)).min();
-        if let Some(deadline) = left.map(|left| now + left - STOP_MARGIN - lead)
+        if let Some(deadline) = left.map(|left| now + left - STOP_MARGIN.min(left / 2) - lead)
             && hold.update_validity(|validity| validity.require_confirmation(changed_at, deadline))
         {
             doubted.push((deadline, Arc::downgrade(&hold)));
