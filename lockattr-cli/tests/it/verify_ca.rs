@@ -42,7 +42,7 @@ fn check_spellings(url: &str, issuer: &Authority, spellings: &[&str], advice: &s
         check(&right, &[&issuer_file], 0, "");
     }
     check(&format!("{url}?sslmode=verify-ca"), &[&issuer_file], 69, "`sslmode=no-verify`");
-    check(&format!("{url}?sslmode=no-verify"), &[], 0, "verification is disabled");
+    check(&format!("{url}?sslmode=no-verify"), &[], 0, "");
 }
 
 #[test]

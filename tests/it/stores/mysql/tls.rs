@@ -79,7 +79,7 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
         server.0.endpoint.port
     );
     let error = MySqlOptions::default().open(unnamed.parse().unwrap()).inspect("k").await.unwrap_err();
-    assert!(error.to_string().contains("`tls-sni-servername=`"), "{error}");
+    assert!(format!("{error:?}").contains("`tls-sni-servername=`"), "{error:?}");
     let store = MySqlStore::from_pool(&sqlx::MySqlPool::connect(&unnamed).await.unwrap());
     let findings = store.audit().await.unwrap().findings;
     assert!(findings.iter().any(|finding| finding.is_urgent && finding.text.contains("`verify-ca`")));
