@@ -40,9 +40,9 @@ fn trusts_only_configured_ca<DB: SqlDriver>(options: &Options<DB>) -> bool {
 pub(super) fn hostname_note<DB: SqlDriver>() -> String {
     format!(
         "`verify-ca`, which naming a CA can imply, checks the hostname because the driver also trusts the system's \
-         CAs. To connect by another address, {}. If the certificate has no name, set `SSL_CERT_FILE` to the file that \
-         you name as the CA, and unset `SSL_CERT_DIR`; that needs lockattr's Cargo feature `{}`. To skip verification, \
-         replace the URL's mode and CA with `sslmode=no-verify`",
+         CAs. To connect by another address, {}. To trust only your CA, whatever the name, set `SSL_CERT_FILE` to the \
+         file that you name as the CA, and unset `SSL_CERT_DIR`; that replaces the system's CAs for this process and \
+         its children, and needs lockattr's Cargo feature `{}`. To skip verification, replace the URL's mode and CA with `sslmode=no-verify`",
         DB::CERTIFICATE_NAME_ADVICE,
         DB::TLS_FEATURE
     )
