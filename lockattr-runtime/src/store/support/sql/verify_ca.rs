@@ -42,7 +42,8 @@ pub(super) fn hostname_note<DB: SqlDriver>() -> String {
         "`verify-ca`, which naming a CA can imply, checks the hostname because the driver also trusts the system's \
          CAs. To connect by another address, {}. To trust only your CA, whatever the name, set `SSL_CERT_FILE` to the \
          file that you name as the CA, and unset `SSL_CERT_DIR`; that replaces the system's CAs for this process and \
-         its children, and needs lockattr's Cargo feature `{}`. To skip verification, replace the URL's mode and CA with `sslmode=no-verify`",
+         its children, and needs lockattr's Cargo feature `{}`. To skip verification, replace the URL's mode and CA \
+         with `sslmode=no-verify`",
         DB::CERTIFICATE_NAME_ADVICE,
         DB::TLS_FEATURE
     )

@@ -63,7 +63,8 @@ pub(crate) fn reread(url: &str, rejected: &PgConnectOptions) -> Reread {
     let state = match read(&path).map(|contents| password_for(&contents, url, rejected)) {
         Ok(Some(current)) if current != password(rejected) => return Reread::Changed(current),
         Ok(Some(_)) => {
-            r"has it in its first matching line; write `:` as `\:` and `\` as `\\` there".to_owned()
+            r"has the rejected one in its first matching line; write `:` as `\:` and `\` as `\\` there"
+                .to_owned()
         }
         Ok(None) => "has no line for this host, port, database and user".to_owned(),
         Err(state) => state,
