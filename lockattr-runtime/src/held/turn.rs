@@ -3,6 +3,7 @@
 //! A hold has a mutex for each key that is reentered. A body that locks it offers a new mutex to the calls inside it, so
 //! they wait only for each other.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,7 +20,8 @@ pub(crate) type TurnMutex = Arc<Mutex<AtomicU64>>;
 pub(crate) struct ReentryTurn {
     hold: Arc<HeldState>,
     key: Arc<str>,
-    locked: OwnedMutexGuard<AtomicU64>,
+    /// The mutex guard's type is hidden, or `clippy::significant_drop_tightening` would fire on each user's `Guard`.
+    locked: Box<dyn Deref<Target = AtomicU64> + Send + Sync>,
     for_nested_calls: TurnMutex,
     /// The turn of the same body on its previous key, or else of an enclosing body. It lasts as long as this one.
     outer: Option<Arc<Self>>,
@@ -33,7 +35,7 @@ impl ReentryTurn {
         outer: Option<Arc<Self>>,
     ) -> Arc<Self> {
         let (hold, key) = (Arc::clone(hold), Arc::clone(key));
-        Arc::new(Self { hold, key, locked, for_nested_calls: TurnMutex::default(), outer })
+        Arc::new(Self { hold, key, locked: Box::new(locked), for_nested_calls: TurnMutex::default(), outer })
     }
 
     /// The mutex that a call inside the body of `innermost` must lock to reenter `key`.
