@@ -59,7 +59,9 @@ async fn too_few_and_too_many_replicas_are_explained() {
     };
     for (replicas, is_warned) in [(1, true), (3, false)] {
         let audit = create(replicas).await.unwrap().audit().await.unwrap();
-        assert_eq!(audit.findings.iter().any(|finding| finding.is_for_setup), is_warned, "{audit:?}");
+        // The risk that `allow_old_cluster` accepts is for the setup too.
+        let mut others = audit.findings.iter().filter(|finding| !finding.text.contains("can diverge"));
+        assert_eq!(others.any(|finding| finding.is_for_setup), is_warned, "{audit:?}");
     }
     let text = retryable_error(create(5).await);
     assert!(text.contains("as many servers up as `replicas=`"), "{text}");
