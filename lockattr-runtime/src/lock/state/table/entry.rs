@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread::ThreadId;
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot};
 
 use crate::error::Locked;
 use crate::held::{Grant, HeldState};
@@ -24,8 +24,8 @@ pub(super) struct LeaseEntry {
     pub(super) thread: ThreadId,
     pub(super) stage: LeaseStage,
     /// Dropped when the lease leaves the `Releasing` stage. Unlike the table's `changed`, that wakes only the calls that
-    /// wait for this lease.
-    pub(super) release_watch: Option<watch::Sender<()>>,
+    /// wait for this lease. Each has its own channel, because `watch` wakes its receivers in a random order.
+    pub(super) release_watch: Vec<oneshot::Sender<()>>,
     /// The time of this lease's next check, as listed in `Indexes::scheduled_checks`, or `NEVER` if none is scheduled.
     pub(super) next_check_at: Moment,
     /// Whether the table's indexes list this entry.
@@ -103,7 +103,7 @@ impl LeaseEntry {
             offer_length: OfferLength::Short,
             thread: executor::mark_thread_as_executor(),
             stage: LeaseStage::Requested,
-            release_watch: None,
+            release_watch: Vec::new(),
             next_check_at: Moment::NEVER,
             is_indexed: false,
         }

@@ -62,7 +62,7 @@ impl Table {
         self.update(owner, |entry| {
             debug_assert!(entry.stage.may_become(&stage), "invalid transition of a lease");
             entry.stage = stage;
-            entry.release_watch = None;
+            entry.release_watch.clear();
         });
     }
 
