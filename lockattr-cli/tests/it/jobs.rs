@@ -91,6 +91,20 @@ fn runs_are_shared_with_run_and_a_copied_name_warns() {
 }
 
 #[test]
+fn a_manual_call_does_not_use_up_a_run() {
+    let user = user_at_night();
+    call(&user, &format!("{NIGHTLY} -- true"), 0);
+
+    set_clock(&user, "2027-01-12T02:30:01Z");
+    call(&user, "run -k report -- true", 0);
+    assert_eq!(call(&user, &format!("{NIGHTLY} -- echo ran"), 0), "ran\n");
+
+    call(&user, "run -k new -- true", 0);
+    let text = call(&user, "job new '30 2 * * *' -- echo ran", 1);
+    assert!(text.contains("reopen new"), "{text}");
+}
+
+#[test]
 fn a_failed_run_is_repeated_only_on_request() {
     for flag in ["", "--rerun-failed"] {
         let user = user_at_night();

@@ -188,6 +188,7 @@ suite! {
         the_next_window_has_another_grant needs once_per;
         an_offset_moves_the_windows_or_is_refused needs once_per;
         a_request_without_a_window_does_not_care needs once_per;
+        a_plain_holder_uses_no_later_window needs once_per;
         a_reader_is_not_a_run_of_the_job needs shared once_per;
         a_permit_holder_is_not_a_run_of_the_job needs permits once_per;
         an_unused_grant_leaves_its_window_open needs once_per;

@@ -130,6 +130,30 @@ pub(super) async fn a_request_without_a_window_does_not_care<S: Store>(bench: &B
     assert_busy(store, &rival(&lease)).await;
 }
 
+pub(super) async fn a_plain_holder_uses_no_later_window<S: Store>(bench: &Bench<S>) {
+    const WINDOW: Duration = Duration::from_secs(2);
+    let store = &*bench.store;
+    let job = |name| Lease { once_per: Some(WINDOW), ..bench.lease(name) };
+    let use_once = async |lease: Lease| {
+        must_acquire(store, &lease).await;
+        store.release_one(&lease, None).await.unwrap();
+    };
+    let holders = [
+        ("plain", Mode::Exclusive, true),
+        ("reader", Mode::Shared, store.supports(Feature::Shared)),
+        ("permit", Mode::Permits(NonZeroU32::MIN), store.supports(Feature::Permits)),
+    ];
+
+    for (name, ..) in holders {
+        use_once(job(name)).await;
+    }
+    tokio::time::sleep(WINDOW).await;
+    for (name, mode, _) in holders.into_iter().filter(|(.., is_supported)| *is_supported) {
+        use_once(Lease { mode, ..bench.lease(name) }).await;
+        use_once(job(name)).await;
+    }
+}
+
 pub(super) async fn a_reader_is_not_a_run_of_the_job<S: Store>(bench: &Bench<S>) {
     assert_share_is_no_run(bench, Mode::Shared).await;
 }

@@ -233,7 +233,7 @@ async fn a_standby_warns_when_its_wait_ends_and_a_lost_race_is_silent() {
         assert_eq!((fixture.runs(), fixture.count("")), (0, 1));
     }
     let fixture = Fixture::new();
-    let guard = fixture.locker.lock("k").acquire().await.expect("it is free");
+    let guard = fixture.locker.lock("k").once_per(HOUR).record_outcome(true).await.expect("it is free");
     let job =
         fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 3 * SECOND), async |_| Ok(()));
     fixture.until(|it| it.log.text().contains("lock not acquired")).await;

@@ -47,19 +47,34 @@ fn a_minimum_hold_from_an_earlier_window_is_not_this_windows_work() {
 
 #[test]
 fn a_window_that_a_reader_has_used_is_done_only_if_the_job_ran_in_it() {
-    for case @ (read_at, is_provisional, expected) in
-        [(2, false, true), (2, true, false), (40, false, false), (40, true, false)]
+    for case @ (has_run, is_provisional, expected) in
+        [(true, false, true), (true, true, false), (false, false, false), (false, true, false)]
     {
         let mut record = RecordData::default();
         let run = job(false);
         let reader = Lease { mode: Mode::Shared, ..lease() };
 
-        expect_grant(&mut record, &run, at(0));
-        apply(&mut record, Release(&run, None), at(1));
-        expect_grant(&mut record, &reader, at(read_at));
-        apply(&mut record, Release(&reader, None), at(read_at));
+        if has_run {
+            expect_grant(&mut record, &run, at(0));
+            apply(&mut record, Release(&run, None), at(1));
+        }
+        expect_grant(&mut record, &reader, at(2));
+        apply(&mut record, Release(&reader, None), at(2));
 
-        assert_eq!(is_done(&mut record, &job(is_provisional), at(read_at)), expected, "{case:?}");
+        assert_eq!(is_done(&mut record, &job(is_provisional), at(2)), expected, "{case:?}");
+    }
+}
+
+#[test]
+fn only_a_minimum_hold_passes_for_the_first_run_of_a_job() {
+    for min_hold in [None, Some(SECOND)] {
+        let mut record = RecordData::default();
+        let holder = lease();
+        expect_grant(&mut record, &holder, at(0));
+        apply(&mut record, Release(&holder, min_hold), at(0));
+
+        let first_run = Lease { owner: Owner::random().into_reporting(), ..job(false) };
+        assert_eq!(is_done(&mut record, &first_run, at(2)), min_hold.is_some());
     }
 }
 
