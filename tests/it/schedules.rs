@@ -73,7 +73,7 @@ async fn a_failure_that_no_subscriber_takes_goes_to_stderr() {
         tracing_subscriber::fmt().with_max_level(level.1).with_writer(std::io::sink).init();
     }
     let locker = Locker::new(MemoryStore::new());
-    let now = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now());
+    let now = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now() + Duration::from_secs(3));
     let due = Schedule::new(&format!("{} {} {} * * *", now.second(), now.minute(), now.hour())).unwrap();
     locker.lock("invalid").read(true).on_schedule(due.clone(), async |_| anyhow::Ok(())).await.unwrap_err();
 

@@ -26,10 +26,15 @@ async fn run_report(locker: Locker, schedule: Schedule, is_startup: bool) {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let locker = Locker::connect("sqlite:locks.db").await?;
+    let file = std::env::temp_dir().join("lockattr-report.db");
+    let locker = Locker::connect(&format!("sqlite:{}", file.display())).await?;
     let schedule = Schedule::with_time_zone(SCHEDULE, "UTC")?;
+    // Before its first run here, the job has missed nothing.
+    let has_run = locker.inspect("report").await?.is_some();
     let run = move |is_startup| run_report(locker.clone(), schedule.clone(), is_startup);
-    tokio::spawn(run(true));
+    if has_run {
+        tokio::spawn(run(true));
+    }
     let mut scheduler = JobScheduler::new().await?;
     scheduler.add(Job::new_async(SCHEDULE, move |_, _| Box::pin(run(false)))?).await?;
     scheduler.start().await?;

@@ -11,8 +11,10 @@ mod recovery;
 use std::cell::Cell;
 use std::future::pending;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::time::SystemTime;
 
+use futures_util::FutureExt as _;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use tokio::sync::Notify;
@@ -21,7 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use super::log::Log;
 use super::*;
-use crate::store::{AcquireRequest, Fault, FaultStore, Verb};
+use crate::lease::{Lease, Owner};
+use crate::store::{AcquireRequest, Fault, FaultStore, StoreExt as _, Verb};
 use crate::{LockBuilder, OnCancel, Schedule, ScheduledRun};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -43,6 +46,27 @@ fn due_now() -> Schedule {
     daily_at(Timestamp::now())
 }
 
+/// A store in which the tests' keys were last used `age` ago.
+fn store_with_runs(age: Duration) -> MemoryStore {
+    let is_past = Arc::new(AtomicBool::new(true));
+    let clock = Arc::clone(&is_past);
+    let store = MemoryStore::with_clock(move || {
+        let wall = SystemTime::UNIX_EPOCH.elapsed().expect("it is in the past");
+        (Moment::now(), if clock.load(Ordering::SeqCst) { wall.saturating_sub(age) } else { wall })
+    });
+    for key in ["k", "job", "tenant:7", "error", "panic", "hang", "dropped"] {
+        let lease = Lease::new(format!("lockattr:{key}"), Owner::random().into_reporting(), HOUR);
+        let lease = Lease { once_per: Some(SECOND), is_success: true, ..lease };
+        let run = async {
+            store.acquire_one(&lease).await?;
+            store.release_one(&lease, None).await
+        };
+        assert!(matches!(run.now_or_never(), Some(Ok(_))));
+    }
+    is_past.store(false, Ordering::SeqCst);
+    store
+}
+
 struct Fixture {
     locker: Locker,
     store: FaultStore<MemoryStore>,
@@ -56,9 +80,10 @@ type Job = JoinHandle<Result<(), LockError>>;
 impl Fixture {
     fn new() -> Self {
         let log = Log::default();
-        let store = FaultStore::new(MemoryStore::new());
+        let store = FaultStore::new(store_with_runs(48 * HOUR));
         let subscriber = tracing::subscriber::set_default(log.clone());
-        Self { locker: Locker::new(store.clone()), store, log, runs: Arc::default(), _subscriber: subscriber }
+        let locker = Locker::new(store.clone()).retention(7 * 24 * HOUR).expect("it is valid");
+        Self { locker, store, log, runs: Arc::default(), _subscriber: subscriber }
     }
 
     /// Spawns a job whose `body` gets the number of earlier runs.
@@ -140,6 +165,18 @@ async fn a_late_start_runs_once_with_the_scheduled_time_and_a_skip_is_silent() {
 }
 
 #[tokio::test]
+async fn a_first_deployment_or_a_moved_schedule_repeats_nothing() {
+    for store in [MemoryStore::new(), store_with_runs(3 * HOUR)] {
+        let fixture = Fixture::new();
+        let request = Locker::new(store).lock("k").wait(HOUR);
+        let job = fixture.spawn(request, due_now(), async |_| Ok(()));
+        fixture.until(|it| it.count("starts with the next") == 1).await;
+        job.abort();
+        assert_eq!(fixture.runs(), 0);
+    }
+}
+
+#[tokio::test]
 async fn a_start_after_the_allowance_or_without_one_runs_nothing() {
     for (delay, wait) in [(2 * HOUR, HOUR), (Duration::ZERO, Duration::ZERO)] {
         let fixture = Fixture::new();
@@ -210,7 +247,7 @@ async fn a_failed_acquisition_is_retried_until_the_allowance_ends() {
     for (denials, wait, runs) in [(3, 20 * SECOND, 1), (u32::MAX, 6 * SECOND, 0)] {
         let mut fixture = Fixture::new();
         fixture.locker =
-            Locker::new(Denying { inner: MemoryStore::new(), denials: Arc::new(denials.into()) });
+            Locker::new(Denying { inner: store_with_runs(48 * HOUR), denials: Arc::new(denials.into()) });
         let job = fixture.spawn(fixture.locker.lock("k").wait(wait), due_now(), async |_| Ok(()));
         fixture.until(|it| it.runs() == 1 || it.count(GAVE_UP) == 1).await;
         fixture.shut_down(job).await;
