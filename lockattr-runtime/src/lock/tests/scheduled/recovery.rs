@@ -82,6 +82,48 @@ async fn a_forced_release_cancels_the_run_until_its_window_is_reopened() {
     assert_eq!((fixture.runs(), fixture.count("")), (1, 3));
 }
 
+/// Restarts without its data when it gets a request after `forgets` is set.
+#[derive(Clone, Debug)]
+struct Forgetting {
+    inner: MemoryStore,
+    forgets: Arc<AtomicBool>,
+}
+
+impl crate::store::Store for Forgetting {
+    crate::__forward_store!(inner: info supports renew release inspect list collect audit administer);
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Acquired, StoreError> {
+        if !self.forgets.swap(false, Ordering::SeqCst) {
+            return self.inner.acquire(request).await;
+        }
+        let operator = Locker::new(self.inner.clone());
+        let record = operator.inspect("k").await.expect("it is up").expect("it is held");
+        operator.force_release("k", record.token).await.expect("it is up");
+        operator.reopen("k").await.expect("it is up");
+        Err(StoreError::grace(SECOND / 10))
+    }
+}
+
+#[tokio::test]
+async fn a_standby_repeats_a_forgotten_run_only_with_rerun_failed() {
+    for rerun_failed in [false, true] {
+        let fixture = Fixture::new();
+        let store = Forgetting { inner: MemoryStore::new(), forgets: Arc::default() };
+        let schedule = due_now();
+        let request = || {
+            let request = Locker::new(store.clone()).lock("k").once_per_schedule(schedule.clone());
+            request.rerun_failed(rerun_failed).wait(HOUR)
+        };
+        let _run = request().await.expect("it is free");
+        let standby = tokio::spawn(request().run(async |_| ()));
+        fixture.until(|it| it.log.text().contains("rule=")).await;
+
+        store.forgets.store(true, Ordering::SeqCst);
+        let error = standby.await.expect("no panic").err().map(|error| format!("{error:?}"));
+        assert_eq!(error.is_some_and(|error| error.contains("it is not repeated")), !rerun_failed);
+    }
+}
+
 #[tokio::test]
 async fn a_run_that_stops_for_a_shutdown_hands_over_to_a_standby() {
     let fixture = Fixture::new();
