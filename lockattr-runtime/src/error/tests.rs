@@ -57,6 +57,7 @@ fn a_used_window_message_names_the_last_holder_and_the_next_start() {
         length: Duration::from_secs(24 * 3600),
         next_in: Duration::from_secs(3 * 3600 + 7),
         last_holder: Some(Arc::new(Holder::new("web-1", 7, "bill:{month}"))),
+        has_failed: false,
         is_used_by_share: false,
     };
     let error = LockError::Busy {

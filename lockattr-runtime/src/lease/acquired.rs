@@ -104,6 +104,8 @@ pub(crate) struct BlockingRun {
     pub(crate) is_done: bool,
     /// Whether it was a reader or permit holder, so that the job's outcome is unknown.
     pub(crate) is_used_by_share: bool,
+    /// Whether it is recorded as failed.
+    pub(crate) has_failed: bool,
     /// The time since it started.
     pub(crate) age: Duration,
     /// The time until the window of the last `once_per` grant ends, or zero.
