@@ -45,6 +45,7 @@ fn a_schedule_needs_its_zone_unless_the_host_is_on_utc() {
             );
         }
     }
+    Schedule::new("*/15 * * * *").unwrap();
     let own = Schedule::with_time_zone("@daily", "system").unwrap();
     assert_eq!(format!("{own:#}").parse(), Ok(own.clone()));
     assert!(role == "utc" || own != utc);

@@ -64,6 +64,7 @@ fn a_zone_is_required_unless_the_host_is_on_utc_all_year() {
         ("Europe/London", "a @daily", 64),
         ("Asia/Tokyo", "b @daily", 64),
         ("Nowhere/Land", "c @daily", 64),
+        ("Asia/Kolkata", "g '*/15 * * * *'", 0),
         ("Atlantic/Reykjavik", "d @daily", 0),
         ("Europe/London", "e @daily --time-zone Europe/London", 0),
         ("Asia/Tokyo", "f 'CRON_TZ=UTC @daily'", 0),

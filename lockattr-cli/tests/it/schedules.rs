@@ -96,6 +96,10 @@ fn a_schedule_needs_a_zone_where_the_systems_would_move_it() {
         ("Europe/Berlin", "'0 * * * 1-5'", 64),
         ("Europe/London", "@daily", 64),
         ("Asia/Kolkata", "@hourly", 64),
+        ("Asia/Kolkata", "'* * * * *'", 0),
+        ("Asia/Kathmandu", "'*/15 * * * *'", 0),
+        ("Asia/Kathmandu", "'*/10 * * * *'", 64),
+        ("America/St_Johns", "'5,35 * * * *'", 0),
         // Its offset is whole hours only in summer.
         ("Australia/Lord_Howe", "@hourly", 64),
     ]

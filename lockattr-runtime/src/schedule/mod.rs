@@ -65,8 +65,9 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// Fails if the expression is invalid or has more than 366 days between runs. Without a prefix, it also fails unless
-    /// the host is on UTC all year, since its local time may have been meant.
+    /// Fails if the expression is invalid or has more than 366 days between runs. Without a prefix, it also fails if the
+    /// host's zone would give it other times, since local time may have been meant. So `*/15 * * * *` is valid on every
+    /// host, but `30 2 * * *` only on one that is on UTC all year.
     pub fn new(expression: &str) -> Result<Self, InvalidSchedule> {
         Self::parse_or_reuse(expression, None, None)
     }
@@ -106,6 +107,9 @@ impl Schedule {
     fn parse(expression: &str, zone: TimeZone, zone_source: ZoneSource) -> Result<Self, InvalidSchedule> {
         let crons = parse::parse_crons(expression)
             .map_err(|reason| InvalidSchedule(format!("invalid schedule {expression:?}: {reason}")))?;
+        if matches!(zone_source, ZoneSource::System) {
+            zone::require_times_of_utc(&crons[0], &zone)?;
+        }
         let schedule = Self(Arc::new(ZonedCrons { crons, zone, zone_source }));
         if schedule.runs_at_least_yearly(Timestamp::now()) {
             return Ok(schedule);
