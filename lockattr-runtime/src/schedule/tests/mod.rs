@@ -250,3 +250,20 @@ fn a_weekday_step_runs_until_sunday_and_keeps_its_text() {
     assert_eq!(on("1-6/2"), on("1,3,5"));
     assert!(helsinki("0 3 * * 5#2L").is_err());
 }
+
+#[test]
+fn a_step_may_be_as_large_as_its_field_and_no_larger() {
+    for (index, size) in [60, 60, 24, 31, 12, 7].into_iter().enumerate() {
+        for form in ["*/", "1/", "2,1-3/"] {
+            let with_step = |step: u32| {
+                let mut fields = ["*"; 6].map(str::to_owned);
+                fields[index] = format!("{form}{step}");
+                helsinki(&fields.join(" "))
+            };
+            with_step(size).unwrap();
+            assert!(with_step(size + 1).unwrap_err().to_string().contains(&format!("only {size} values")));
+        }
+    }
+    assert!(helsinki("*/90 * * * *").unwrap_err().to_string().contains("the minute field"));
+    helsinki("0 */24 * * *").unwrap();
+}
