@@ -24,7 +24,7 @@ async fn bill(tenant: u64) -> anyhow::Result<()> {
 #[tokio::test]
 async fn a_standby_repeats_only_the_tenant_that_failed() {
     let store = lockattr::store::MemoryStore::new();
-    let nightly = super::daily_in(0);
+    let nightly = super::daily_in(3);
     for _ in 0..2 {
         tokio::spawn(run_billing(Locker::new(store.clone()), nightly.clone()));
     }

@@ -55,7 +55,7 @@ fn store_with_runs(age: Duration) -> MemoryStore {
         (Moment::now(), if clock.load(Ordering::SeqCst) { wall.saturating_sub(age) } else { wall })
     });
     for key in ["k", "job", "tenant:7", "error", "panic", "hang", "dropped"] {
-        let lease = Lease::new(format!("lockattr:{key}"), Owner::random().into_reporting(), HOUR);
+        let lease = Lease::new(key, Owner::random().into_reporting(), HOUR);
         let lease = Lease { once_per: Some(SECOND), is_success: true, ..lease };
         let run = async {
             store.acquire_one(&lease).await?;

@@ -115,7 +115,7 @@ async fn a_standby_repeats_a_forgotten_run_only_with_rerun_failed() {
             request.rerun_failed(rerun_failed).wait(HOUR)
         };
         let _run = request().await.expect("it is free");
-        let standby = tokio::spawn(request().run(async |_| ()));
+        let standby = tokio::spawn(request().run_fallible(async |_| Ok::<_, ()>(())));
         fixture.until(|it| it.log.text().contains("rule=")).await;
 
         store.forgets.store(true, Ordering::SeqCst);
