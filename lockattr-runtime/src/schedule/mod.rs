@@ -1,6 +1,8 @@
-//! Cron schedules, and the `once_per` window of each scheduled time.
+//! Schedules, and the `once_per` window of each scheduled time.
 
 mod calendar;
+mod duration;
+mod interval;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -18,12 +20,16 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 pub(crate) use self::calendar::{Calendar, Due, MAX_SLEEP};
+pub use self::duration::parse_duration;
+use self::interval::Interval;
 pub(crate) use self::window::Window;
 use self::zone::ZoneSource;
 
 const MAX_EXPRESSION_BYTES: usize = 1024;
 
-/// The cron schedule of a job. [`LockBuilder::on_schedule`](crate::LockBuilder::on_schedule) starts the job at its times. Under
+/// The times of a job: a cron expression, or an [interval](Self::every).
+///
+/// [`LockBuilder::on_schedule`](crate::LockBuilder::on_schedule) starts the job at its times. Under
 /// another scheduler, pass it to `once_per` or [`LockBuilder::once_per_schedule`](crate::LockBuilder::once_per_schedule).
 ///
 /// ```
@@ -42,24 +48,46 @@ const MAX_EXPRESSION_BYTES: usize = 1024;
 /// A time that a clock change skips counts from the moment of the change. A repeated hour counts once for a job with a
 /// fixed time, and twice for one with `*` or a step in its time fields.
 #[derive(Clone)]
-pub struct Schedule(Arc<ZonedCrons>);
+pub struct Schedule(Arc<ZonedTimes>);
 
-struct ZonedCrons {
-    /// The expression, parsed with two different rules for daylight saving changes. The scheduled times are the union
-    /// of both: the first runs a wildcard job twice in a repeated hour, and the second keeps its runs in a skipped
-    /// hour.
-    crons: [Cron; 2],
+struct ZonedTimes {
+    times: Times,
     zone: TimeZone,
     zone_source: ZoneSource,
 }
 
-/// The error for a cron expression or time zone that a [`Schedule`] cannot use.
+#[derive(PartialEq)]
+enum Times {
+    /// The expression, parsed with two different rules for daylight saving changes. The scheduled times are the union
+    /// of both: the first runs a wildcard job twice in a repeated hour, and the second keeps its runs in a skipped
+    /// hour.
+    Cron(Box<[Cron; 2]>),
+    Every(Interval),
+}
+
+impl fmt::Display for Times {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cron(crons) => f.write_str(crons[0].as_str()),
+            Self::Every(interval) => interval.fmt(f),
+        }
+    }
+}
+
+/// The error for a cron expression, interval or time zone that a [`Schedule`] cannot use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidSchedule(String);
 
+impl InvalidSchedule {
+    fn of(expression: &str, reason: &str) -> Self {
+        Self(format!("invalid schedule {expression:?}: {reason}"))
+    }
+}
+
 impl Schedule {
-    /// Parses a cron expression in the time zone of its prefix, or else in UTC.
+    /// Parses a cron expression in the time zone of its prefix, or else in UTC. It also parses an interval, such as
+    /// `@every 90m`.
     ///
     /// The `CRON_TZ` environment variable does not choose the zone. If it differs from the system's, a warning is logged.
     ///
@@ -84,6 +112,52 @@ impl Schedule {
         Self::parse_or_reuse(expression, Some(time_zone), None)
     }
 
+    /// Creates a schedule whose times are `period` apart.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::Schedule;
+    /// let schedule = Schedule::every(Duration::from_mins(90))?;
+    /// assert_eq!(schedule, "@every 90m".parse()?);
+    /// # Ok::<_, lockattr::InvalidSchedule>(())
+    /// ```
+    ///
+    /// The times count from the Unix epoch, and not from the start of the process, so all instances agree on them. They
+    /// ignore time zones and daylight saving time.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `period` is whole seconds, from one second to 366 days.
+    #[doc(alias = "interval")]
+    pub fn every(period: Duration) -> Result<Self, InvalidSchedule> {
+        Self::every_with_offset(period, Duration::ZERO)
+    }
+
+    /// Like [`every`](Self::every), with each time later by `offset`.
+    ///
+    /// ```
+    /// # extern crate lockattr_runtime as lockattr;
+    /// # use std::time::Duration;
+    /// # use lockattr::Schedule;
+    /// // The epoch was a Thursday, so this is every second Monday at 03:00 UTC.
+    /// let payroll = Schedule::every_with_offset(Duration::from_hours(14 * 24), Duration::from_hours(4 * 24 + 3))?;
+    /// assert_eq!(payroll.to_string(), "@every 14d +4d3h");
+    /// # Ok::<_, lockattr::InvalidSchedule>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Also fails unless `offset` is whole seconds, and less than `period`.
+    pub fn every_with_offset(period: Duration, offset: Duration) -> Result<Self, InvalidSchedule> {
+        Interval::new(period, offset).map(Self::from_interval).map_err(InvalidSchedule)
+    }
+
+    fn from_interval(interval: Interval) -> Self {
+        let times = Times::Every(interval);
+        Self(Arc::new(ZonedTimes { times, zone: TimeZone::UTC, zone_source: ZoneSource::None }))
+    }
+
     /// Returns `previous`, an earlier result for the same `text`, if its zone is still right. The zone is looked up
     /// again because the system's zone and its rules can change while a program runs.
     pub(crate) fn parse_or_reuse(
@@ -97,6 +171,12 @@ impl Schedule {
             )));
         }
         let (prefix, expression) = parse::split_zone_prefix(text);
+        if let Some(interval) = Interval::parse(expression) {
+            prefix.into_iter().chain(time_zone).try_for_each(zone::require_utc)?;
+            return interval
+                .map(Self::from_interval)
+                .map_err(|reason| InvalidSchedule::of(expression, &reason));
+        }
         let (zone, zone_source) = zone::choose(prefix, time_zone)?;
         match previous {
             Some(previous) if previous.0.zone == zone => Ok(previous.clone()),
@@ -105,12 +185,12 @@ impl Schedule {
     }
 
     fn parse(expression: &str, zone: TimeZone, zone_source: ZoneSource) -> Result<Self, InvalidSchedule> {
-        let crons = parse::parse_crons(expression)
-            .map_err(|reason| InvalidSchedule(format!("invalid schedule {expression:?}: {reason}")))?;
+        let crons =
+            parse::parse_crons(expression).map_err(|reason| InvalidSchedule::of(expression, &reason))?;
         if matches!(zone_source, ZoneSource::System) {
             zone::require_times_of_utc(&crons[0], &zone)?;
         }
-        let schedule = Self(Arc::new(ZonedCrons { crons, zone, zone_source }));
+        let schedule = Self(Arc::new(ZonedTimes { times: Times::Cron(Box::new(crons)), zone, zone_source }));
         if schedule.runs_at_least_yearly(Timestamp::now()) {
             return Ok(schedule);
         }
@@ -178,7 +258,7 @@ impl Schedule {
 
 impl PartialEq for Schedule {
     fn eq(&self, other: &Self) -> bool {
-        self.0.crons == other.0.crons && self.0.zone == other.0.zone
+        self.0.times == other.0.times && self.0.zone == other.0.zone
     }
 }
 
@@ -211,12 +291,12 @@ impl fmt::Display for Schedule {
             ZoneSource::Argument(name) if f.alternate() => write!(f, "CRON_TZ={name} ")?,
             _ => {}
         }
-        f.write_str(self.0.crons[0].as_str())
+        self.0.times.fmt(f)
     }
 }
 
 impl fmt::Debug for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Schedule").field(&self.0.crons[0].as_str()).field(&self.0.zone.iana_name()).finish()
+        f.debug_tuple("Schedule").field(&self.0.times.to_string()).field(&self.0.zone.iana_name()).finish()
     }
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use jiff::{Timestamp, ZonedDateTime};
 
-use super::Schedule;
+use super::{Schedule, Times};
 
 /// How early a run may start and still count for a scheduled time.
 pub(super) const MAX_EARLY_START: Duration = Duration::from_secs(30);
-const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+pub(super) const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
 const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
 /// Weekdays and leap years repeat after this many years.
@@ -104,15 +104,22 @@ impl Schedule {
     }
 
     pub(super) fn next_run_after(&self, time: Timestamp) -> Option<Timestamp> {
+        let crons = match &self.0.times {
+            Times::Cron(crons) => crons,
+            Times::Every(interval) => return interval.next_after(time),
+        };
         let time = self.to_schedule_time_zone(time)?;
-        let [one, other] = self.0.crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
+        let [one, other] = crons.each_ref().map(|cron| cron.find_next_occurrence(&time, false).ok());
         Some(one?.timestamp().min(other?.timestamp()))
     }
 
     pub(super) fn previous_run_before(&self, time: Timestamp) -> Option<Timestamp> {
+        let crons = match &self.0.times {
+            Times::Cron(crons) => crons,
+            Times::Every(interval) => return interval.previous_before(time),
+        };
         let time = self.to_schedule_time_zone(time)?;
-        let [one, other] =
-            self.0.crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
+        let [one, other] = crons.each_ref().map(|cron| cron.find_previous_occurrence(&time, false).ok());
         Some(one?.timestamp().max(other?.timestamp()))
     }
 

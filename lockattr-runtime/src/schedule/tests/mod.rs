@@ -1,4 +1,5 @@
 mod calendar;
+mod interval;
 mod skew;
 
 use super::window::{MAX_EARLY_START, duration_between};
@@ -141,8 +142,8 @@ fn the_error_names_an_unsupported_form() {
         ("cannot wrap", &["0 22-5 * * *", "0 12,22-5/2 * * *", "0 0 * NOV-FEB *"]),
         ("Jenkins", &["H 2 * * *", "H/15 * * * *", "H(0-29) 2 * * THU"]),
         ("OpenBSD", &["0~30 2 * * *", "~ 2 * * *"]),
-        ("`@every`", &["@every 5m"]),
-        ("such as `*/5 * * * *`", &["@every 5m", "rate(5 minutes)"]),
+        ("`@every` ignores time zones", &["@every 5m"]),
+        ("such as `*/5 * * * *`", &["rate(5 minutes)"]),
         ("the second field", &["61 * * * * *"]),
         ("the minute field", &["61 * * * *", "0 61 * * * *", "*/0 * * * *"]),
         ("the day of the week field", &["0 0 L JAN 9"]),
