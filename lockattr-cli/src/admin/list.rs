@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use lockattr::lease::{Record, RecordState};
 use lockattr::{LockError, Locker};
-use serde_json::Value;
 
 use super::doctor::PROBE_KEY;
 use super::table;
 use crate::args::StoreArguments;
 use crate::exit::{CommandOutput, Failure};
-use crate::format::{describe_pause, format_exact_duration, holders, record_json};
+use crate::format::{describe_pause, format_exact_duration, holders};
 use crate::store::{describe_store, open_existing};
 
 pub(crate) async fn list(
@@ -79,7 +78,7 @@ pub(super) fn format_lock_list(
     json: bool,
 ) -> String {
     if json {
-        records.iter().map(record_json).collect::<Value>().to_string()
+        serde_json::json!(records).to_string()
     } else if records.is_empty() {
         // The message does not quote the prefix, which may be a URL with a password that the user passed by mistake.
         let which = if prefix.is_empty() { "" } else { " with that prefix" };

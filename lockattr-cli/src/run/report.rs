@@ -9,7 +9,7 @@ use rustix::process::{Signal, WaitStatus};
 use serde_json::json;
 
 use crate::exit::{Failure, SIGNAL_EXIT_BASE, print_stderr};
-use crate::format::{duration_to_json_millis, holder_json};
+use crate::format::duration_to_json_millis;
 
 /// How long to wait for a write to the terminal.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -164,7 +164,7 @@ pub(super) fn report_json(report: &RunReport, stats: &RunStats, keys: &[String])
         "tokens": stats.tokens,
         "waited_ms": duration_to_json_millis(stats.waited),
         "held_ms": stats.held.map(duration_to_json_millis),
-        "holder": report.holder.as_deref().map(holder_json),
+        "holder": report.holder.as_deref(),
         "done": report.is_done,
         "message": report.message,
         "success_recorded": report.is_success_recorded,
