@@ -11,8 +11,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-const HOUR: Duration = Duration::from_secs(3600);
-
 async fn write_report(time: SystemTime) -> anyhow::Result<()> {
     tracing::info!(?time, "writing the report");
     Ok(())
@@ -25,13 +23,11 @@ async fn send_digest() -> anyhow::Result<()> {
 
 fn start_jobs(locker: &Locker, nightly: Schedule, hourly: Schedule) -> JoinSet<Result<(), LockError>> {
     let mut jobs = JoinSet::new();
-    // A run may start up to two hours late, and is repeated if it fails.
-    let report =
-        locker.lock("report").metrics_name("report").rerun_failed(true).wait(2 * HOUR).max_hold(HOUR);
+    // A run is stopped if it hangs, and repeated if it fails.
+    let report = locker.lock("report").rerun_failed(true).max_hold(Duration::from_hours(1));
     jobs.spawn(report.on_schedule(nightly, async |run| write_report(run.time()).await));
-    // A run that fails is not repeated, which could mail some people twice. Its lease outlasts a failover.
-    let digest =
-        locker.lock("digest").metrics_name("digest").wait(HOUR / 2).max_hold(HOUR / 4).expires(HOUR / 12);
+    // A run that fails is not repeated, which could mail some people twice.
+    let digest = locker.lock("digest").max_hold(Duration::from_mins(15));
     jobs.spawn(digest.on_schedule(hourly, async |_run| send_digest().await));
     jobs
 }

@@ -3,4 +3,4 @@
 #[cfg(feature = "serde")]
 pub use crate::lease::view::*;
 #[cfg(feature = "cron")]
-pub use crate::schedule::parse_duration;
+pub use crate::{lock::JobTimeouts, schedule::parse_duration};

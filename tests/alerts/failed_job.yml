@@ -8,9 +8,9 @@ tests:
     input_series:
       - { series: 'lockattr_job_runs_total{scheduled_job="report", outcome="failed"}', values: 0x9 2x4 3x200 }
       - { series: 'lockattr_job_last_success_timestamp_seconds{scheduled_job="report"}', values: -85800x215 }
-      - { series: 'lockattr_hold_age_seconds{template="report"}', values: 0x215 }
+      - { series: 'lockattr_job_running{scheduled_job="report"}', values: 0x215 }
       - { series: 'lockattr_job_last_success_timestamp_seconds{scheduled_job="sync"}', values: 0+60x215 }
-      - { series: 'lockattr_hold_age_seconds{template="sync"}', values: 20x215 }
+      - { series: 'lockattr_job_running{scheduled_job="sync"}', values: 1x215 }
     alert_rule_test:
       - { alertname: ScheduledJobFailed, eval_time: 39m }
       - alertname: ScheduledJobFailed
@@ -37,7 +37,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'lockattr_job_runs_total{instance="a", scheduled_job="report", outcome="failed"}', values: 0x9 1x300 }
-      - { series: 'lockattr_hold_age_seconds{instance="b", template="report"}', values: _x11 60+60x58 0x4 stale }
+      - { series: 'lockattr_job_running{instance="b", scheduled_job="report"}', values: _x11 1x58 0x4 stale }
       - { series: 'lockattr_job_last_success_timestamp_seconds{instance="b", scheduled_job="report"}', values: _x70 4200x4 stale }
     promql_expr_test:
       - &silent { expr: 'max_over_time(ALERTS{alertname="ScheduledJobFailed", alertstate="firing"}[5h])', eval_time: 5h }

@@ -326,7 +326,10 @@ fn the_jobs_guide_matches_its_example() {
     assert_eq!(excerpts.len(), 1);
     assert!(read(&root().join("examples/nightly_job.rs")).contains(&excerpts[0]), "{excerpts:?}");
     assert_page_contains_source("docs/guides/operating-jobs.md", "tests/it/recipes/missed_run/guide.rs");
-    assert_page_contains_source("docs/guides/operating-jobs.md", "tests/it/recipes/tenants/guide.rs");
+
+    let example = read(&root().join("examples/tenant_syncs.rs"));
+    let excerpts = code_blocks("docs/guides/operating-jobs.md", "rust,ignore");
+    assert_eq!(excerpts.iter().filter(|excerpt| example.contains(*excerpt)).count(), 3);
 }
 
 #[test]
@@ -347,19 +350,6 @@ fn every_alert_explains_itself_and_has_a_remedy_in_the_manual() {
             page.lines().any(|line| line.starts_with('|') && line.contains(&format!("`{name}`"))),
             "{name}"
         );
-    }
-}
-
-/// A job's alert selects it by its key, so another `metrics_name` in an example would be copied into a rule in vain.
-#[test]
-fn each_job_in_the_guide_has_its_key_as_its_metrics_name() {
-    let page = read(&root().join("docs/guides/scheduled-jobs.md"));
-    let names: Vec<_> =
-        page.split(".metrics_name(").skip(1).filter_map(|rest| rest.split(')').next()).collect();
-    assert!(!names.is_empty());
-
-    for name in names {
-        assert!(page.contains(&format!("lock({name}).metrics_name({name})")), "{name}");
     }
 }
 

@@ -36,7 +36,7 @@ fn every_example_is_run_here() {
         found,
         [
             "axum", "editing", "fencing", "fencing_sql", "guard", "index", "leader", "leader_flag",
-            "nightly_job", "shards", "shop", "transfer"
+            "nightly_job", "shards", "shop", "tenant_syncs", "transfer"
         ]
     );
 }

@@ -65,6 +65,8 @@ mod stores;
 mod support;
 #[cfg(all(target_os = "linux", feature = "sqlite", feature = "testing"))]
 mod takeover;
+#[cfg(all(unix, feature = "cron", feature = "postgres", feature = "serde", feature = "testing"))]
+mod tenant_syncs;
 #[cfg(all(unix, feature = "cron", feature = "redis", feature = "sqlite"))]
 mod ticks;
 #[cfg(all(unix, feature = "cron", feature = "postgres", feature = "testing"))]

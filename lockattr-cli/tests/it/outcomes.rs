@@ -67,6 +67,36 @@ fn a_failure_is_reported_by_its_host_and_by_a_standby() {
 }
 
 #[test]
+fn a_job_that_always_hangs_fails_its_check_once_its_last_success_is_too_old() {
+    let user = user_at_night();
+    call(&user, &format!("{NIGHTLY} -- true"), 0);
+
+    for (day, while_running, afterwards) in [(12, 0, 0), (13, 1, 1), (14, 1, 1)] {
+        set_clock(&user, &format!("2027-01-{day}T02:30:01Z"));
+        let run = start_run(&user, NIGHTLY);
+        let text = call(&user, MONITOR, while_running);
+        assert!(text.contains("at 2027-01-11T02:30:0") && !text.contains("[lockattr"), "{text}");
+
+        terminate(run);
+        let text = call(&user, &format!("{MONITOR} --json"), afterwards);
+        assert!(text.contains(r#""last_success_at":"2027-01-11T02:30:0"#), "{text}");
+    }
+}
+
+#[test]
+fn a_run_that_outlasts_the_next_time_still_counts_as_the_last_success() {
+    let user = user_at_night();
+    let script = "echo begun >&2; until [ -e go ]; do sleep 0.02; done";
+    let mut slow = start_until(&user, &format!("{NIGHTLY} --expires 24h -- sh -c '{script}'"), "begun");
+
+    set_clock(&user, "2027-01-11T02:31:01Z");
+    let mut next = start_until(&user, "job report '31 2 * * *' --verbose -- false", "waiting");
+    fs::write(user.file("go"), "").unwrap();
+    assert_eq!([slow.wait().unwrap(), next.wait().unwrap()].map(exit_code), [0, 1]);
+    assert!(call(&user, MONITOR, 0).contains("at 2027-01-11T02:30:0"));
+}
+
+#[test]
 fn a_call_that_catches_up_reports_only_a_failure_that_it_stood_by_for() {
     let user = user_at_night();
     let script = "echo begun >&2; until [ -e go ]; do sleep 0.02; done; exit 3";

@@ -199,6 +199,7 @@ suite! {
     }
     outcomes {
         a_scheduled_run_uses_its_window_however_it_ends needs once_per;
+        an_extra_run_records_its_outcome_and_changes_no_window needs once_per;
         a_crashed_or_unused_run_is_no_success needs once_per;
     }
     pauses {

@@ -41,6 +41,27 @@ pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(be
     }
 }
 
+pub(super) async fn an_extra_run_records_its_outcome_and_changes_no_window<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let run = async |lease: Lease, outcome| {
+        must_acquire(store, &lease).await;
+        let is_success = outcome == RunOutcome::Succeeded;
+        store.release_one(&Lease { is_success, ..lease.clone() }, None).await.unwrap();
+        assert_outcome(store, &lease.key, outcome).await;
+    };
+    let extra = || Lease { once_per: None, ..scheduled(bench.lease("job")) };
+
+    run(extra(), RunOutcome::Failed).await;
+    let last_run = store.inspect(&bench.key("job")).await.unwrap().and_then(|record| record.last_run);
+    // A store that implements the rules itself cannot tell an extra run from a holder before the job's first run.
+    if last_run.is_some_and(|run| run.records_outcome) {
+        run(extra(), RunOutcome::Succeeded).await;
+        run(scheduled(bench.lease("job")), RunOutcome::Succeeded).await;
+        run(extra(), RunOutcome::Failed).await;
+    }
+    assert_busy(store, &scheduled(bench.lease("job"))).await;
+}
+
 pub(super) async fn a_crashed_or_unused_run_is_no_success<S: Store>(bench: &Bench<S>) {
     let store = &*bench.store;
 

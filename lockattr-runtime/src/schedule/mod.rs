@@ -22,7 +22,7 @@ use jiff::tz::TimeZone;
 pub(crate) use self::calendar::{Calendar, Due, MAX_SLEEP};
 pub use self::duration::parse_duration;
 use self::interval::Interval;
-pub(crate) use self::window::Window;
+pub(crate) use self::window::{WINDOW_END_TOLERANCE, Window};
 use self::zone::ZoneSource;
 
 const MAX_EXPRESSION_BYTES: usize = 1024;
@@ -240,13 +240,13 @@ impl Schedule {
         (is_regular && since < window_start).then_some(missed)
     }
 
-    /// The window of the scheduled time that a run belongs to if it starts now.
-    pub(crate) fn current_window(&self) -> Result<Window, InvalidSchedule> {
+    /// The window of the scheduled time that a run belongs to if it starts `now`.
+    pub(crate) fn current_window(&self, now: Timestamp) -> Result<Window, InvalidSchedule> {
         // Not while parsing, because a program may parse its configuration before it sets up logging.
         if self.0.zone_source.is_system() {
             zone::check_cron_tz(&self.0.zone);
         }
-        self.window_at(Timestamp::now()).ok_or_else(|| self.too_rare_error())
+        self.window_at(now).ok_or_else(|| self.too_rare_error())
     }
 
     fn too_rare_error(&self) -> InvalidSchedule {

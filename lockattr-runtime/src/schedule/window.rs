@@ -17,6 +17,8 @@ pub(super) const MAX_EARLY_START: Duration = Duration::from_secs(30);
 pub(super) const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
 const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
+/// Stores round the end of a window by up to this much.
+pub(crate) const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
 /// Weekdays and leap years repeat after this many years.
 const CALENDAR_CYCLE_YEARS: u32 = 28;
 
@@ -91,6 +93,11 @@ impl Schedule {
     /// The window of the scheduled `time`. `None` if a call that starts `now` could use another time's.
     pub(crate) fn window_for(&self, time: Timestamp, now: Timestamp) -> Option<Window> {
         self.window_at(now).filter(|window| window.scheduled_time == time && !window.max_wait.is_zero())
+    }
+
+    /// The last scheduled time that has passed.
+    pub(crate) fn latest_run_at(&self, now: Timestamp) -> Option<Timestamp> {
+        self.previous_run_before(self.next_run_after(now)?)
     }
 
     /// Whether the gaps between runs fit in a window, sampled once in each year of a calendar cycle.

@@ -9,7 +9,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -48,7 +48,11 @@ pub struct SimMachine(Arc<SimMachineInner>);
 struct SimMachineInner {
     state: Mutex<State>,
     jumped: Notify,
+    /// The wall clock when this machine's clock was at `START`, since the Unix epoch.
+    date: Duration,
 }
+
+const START: Moment = Moment::from_nanos(3_600_000_000_000);
 
 struct State {
     /// The runtime's time and this machine's time at the last jump or change of drift. The current time is computed
@@ -69,10 +73,16 @@ impl SimMachine {
     /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let start = Moment::from_nanos(3_600_000_000_000);
+        // The runtime's clock may have run ahead, and a machine that joins later must agree with the others.
+        let ahead = Instant::now().into_std().saturating_duration_since(std::time::Instant::now());
+        Self::at_date(seed, UNIX_EPOCH.elapsed().unwrap_or_default() + ahead)
+    }
+
+    pub(crate) fn at_date(seed: u64, date: Duration) -> Self {
         Self(Arc::new(SimMachineInner {
+            date,
             state: Mutex::new(State {
-                anchor: (Instant::now(), start),
+                anchor: (Instant::now(), START),
                 drift_ppm: 0,
                 paused: false,
                 paused_tasks: Vec::new(),
@@ -86,6 +96,13 @@ impl SimMachine {
     #[must_use]
     pub fn now(&self) -> Moment {
         self.state().now()
+    }
+
+    /// Returns this machine's date, as the time since the Unix epoch. It starts at the current date, and advances with
+    /// [`now`](Self::now). The schedules of a [simulated](Locker::simulated) locker follow it.
+    #[must_use]
+    pub fn wall(&self) -> Duration {
+        self.0.date + self.now().since(START)
     }
 
     /// Advances the clock instantly, as after a suspend.
@@ -176,6 +193,11 @@ impl Environment for SimMachine {
         Self::now(self)
     }
 
+    #[cfg(feature = "cron")]
+    fn wall(&self) -> std::time::SystemTime {
+        UNIX_EPOCH + Self::wall(self)
+    }
+
     fn start_executor(&self) -> io::Result<()> {
         Ok(())
     }
@@ -238,10 +260,7 @@ impl Locker {
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), LockError> {
     /// let server = SimMachine::new(0);
-    /// let store = MemoryStore::with_clock(move || {
-    ///     let now = server.now();
-    ///     (now, Duration::from_nanos(now.as_nanos()))
-    /// });
+    /// let store = MemoryStore::with_clock(move || (server.now(), server.wall()));
     /// let machine = SimMachine::new(1);
     /// let locker = Locker::simulated(store, &machine);
     ///

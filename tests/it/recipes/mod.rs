@@ -17,8 +17,6 @@ mod request_transaction;
 mod shards;
 mod spread;
 mod strict_limit;
-#[cfg(feature = "cron")]
-mod tenants;
 mod token;
 mod webhook;
 

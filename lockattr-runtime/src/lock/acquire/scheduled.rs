@@ -10,7 +10,7 @@ use crate::lease::FencingToken;
 use crate::lock::state::queue::ExhaustedWindow;
 use crate::lock::state::retry::GiveUpReason;
 use crate::observe::jobs;
-use crate::schedule::Window;
+use crate::schedule::{WINDOW_END_TOLERANCE, Window};
 use crate::time::Moment;
 
 /// A call that starts later than this after its scheduled time was probably meant for another time.
@@ -19,8 +19,6 @@ const MAX_START_DELAY: Duration = Duration::from_secs(15 * 60);
 const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How long the response to a grant can take. The token is that much older than it looks.
 const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
-/// Stores round the end of a window by up to this much.
-const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
 
 pub(super) struct ScheduledCall<'a> {
     name: &'a Locked,
@@ -81,8 +79,8 @@ impl<'a> ScheduledCall<'a> {
     }
 
     /// A new token is the store's time in microseconds, so a call that runs the job can detect skew too.
-    pub(super) fn warn_if_token_shows_skew(&self, token: FencingToken) {
-        let here = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    pub(super) fn warn_if_token_shows_skew(&self, token: FencingToken, now: SystemTime) {
+        let here = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let there = Duration::from_micros(token.get());
         let skew = there.saturating_sub(here).max(here.saturating_sub(there + MAX_GRANT_LATENCY));
         if self.window.allowance < skew && skew < MAX_PLAUSIBLE_SKEW {

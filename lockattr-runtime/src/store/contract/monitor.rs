@@ -56,6 +56,11 @@ pub trait ServerMonitor: fmt::Debug + Send + Sync {
     /// When a check last found that a server may have lost leases.
     fn changed_at(&self) -> Moment;
 
+    /// How long ago the server of `lease` restarted or failed over, as its marker showed in the last check.
+    fn time_since_change(&self, _lease: &Lease) -> Option<Duration> {
+        None
+    }
+
     /// What is left of a grace period that a check has found on a server of `lease` since `confirmed_at`. `None` if none
     /// is known to be running.
     fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration>;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use lockattr::store::{Fault, FaultStore, Faults, MemoryStore, Verb};
 use lockattr::{Locker, SimMachine};
@@ -36,7 +36,8 @@ async fn play_faults(locker: &Locker, faults: &Faults, round: u32) {
 
     for (name, result) in [("report", Ok(())), ("digest", Err("it fails"))] {
         let job = locker.lock(format!("{name}:{round}")).label(name).wait(60 * MINUTE);
-        tokio::spawn(job.on_schedule(super::daily_in(0), async move |_| result));
+        let soon = lockattr::Schedule::every(MINUTE / 2).unwrap();
+        tokio::spawn(job.on_schedule(soon, async move |_| result));
     }
 
     locker.lock("backfill").metrics_name("backfill").lead(async |_| sleep(MINUTE).await).await.unwrap();
@@ -126,9 +127,7 @@ fn checks(dashboard: &Value) -> Vec<Value> {
 async fn every_query_matches_the_exported_series() {
     let exporter = install_exporter().unwrap();
     let server = SimMachine::new(0);
-    let started = server.now();
-    let date = UNIX_EPOCH.elapsed().unwrap();
-    let store = MemoryStore::with_clock(move || (server.now(), date + server.now().since(started)));
+    let store = MemoryStore::with_clock(move || (server.now(), server.wall()));
     let store = FaultStore::new(store);
     let locker = Locker::simulated(store.clone(), &SimMachine::new(1));
 

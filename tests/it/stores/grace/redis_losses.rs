@@ -418,3 +418,42 @@ mod slow {
         kept.assert_kept_against(&rival).await;
     }
 }
+
+#[cfg(feature = "cron")]
+#[tokio::test]
+async fn a_starting_job_catches_up_after_a_restart_only_if_it_may_repeat_a_run() {
+    let mut server = start();
+    let url = with_grace(&server.url());
+    let locker = Locker::connect(&url).await.unwrap();
+    let keys = ["before", "after", "repeatable"];
+    for key in keys {
+        locker.lock(key).once_per(Duration::from_millis(1)).run(async |_| ()).await.unwrap();
+    }
+
+    // A daily time that has just passed, but came after those grants and the marker.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let day = Duration::from_hours(24);
+    let offset = Duration::from_secs(std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() % day.as_secs());
+    let schedule = lockattr::Schedule::every_with_offset(day, offset).unwrap();
+    for key in keys {
+        locker.reopen(key).await.unwrap();
+    }
+    send(&server, &["SAVE"]);
+
+    let catches_up = async |key: &str| {
+        let job = Locker::connect(&url).await.unwrap().lock(key).rerun_failed(key == "repeatable");
+        let has_run = tokio::sync::Notify::new();
+        let job = job.on_schedule(schedule.clone(), async |_| {
+            has_run.notify_one();
+            anyhow::Ok(())
+        });
+        let patience = if key == "after" { Duration::from_secs(8) } else { PATIENCE };
+        tokio::select! {
+            result = job => panic!("{result:?}"),
+            result = tokio::time::timeout(patience, has_run.notified()) => result.is_ok(),
+        }
+    };
+    assert!(catches_up("before").await);
+    crash(&mut server, Redis::settled());
+    assert_eq!(tokio::join!(catches_up("after"), catches_up("repeatable")), (false, true));
+}

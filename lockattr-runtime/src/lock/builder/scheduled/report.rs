@@ -3,50 +3,74 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use jiff::Timestamp;
 
+use super::ScheduledRun;
 use super::job::Job;
 use crate::held::Held;
 use crate::observe::scheduled::{self as log, RunEnd};
 use crate::rt::future::run_until_interrupted;
 use crate::schedule::Calendar;
 use crate::ticks;
-use crate::time::Moment;
 
 const OVERRUN_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The report of one call. It outlives the body, so that it can tell a dropped job from a panic or a lost lock.
 pub(super) struct RunReport<'a> {
     job: &'a Job,
-    time: Timestamp,
+    pub(super) time: Timestamp,
+    has_begun: AtomicBool,
     is_running: AtomicBool,
     is_shutdown_logged: AtomicBool,
 }
 
 impl<'a> RunReport<'a> {
     pub(super) fn new(job: &'a Job, time: Timestamp) -> Self {
-        Self { job, time, is_running: false.into(), is_shutdown_logged: false.into() }
+        Self {
+            job,
+            time,
+            has_begun: false.into(),
+            is_running: false.into(),
+            is_shutdown_logged: false.into(),
+        }
     }
 
-    pub(super) fn begin(&self) {
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn run<E>(
+        &self,
+        held: Held,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.has_begun.store(true, Ordering::Relaxed);
         self.is_running.store(true, Ordering::Relaxed);
+        self.job.metrics.adjust_running(1.0);
+
+        let inner = Arc::clone(&self.job.request.locker.inner);
+        let run = ScheduledRun { held: held.clone(), time: ticks::to_system_time(self.time), inner };
+        let Ok(result) = run_until_interrupted(pin!(self.watch()), pin!(body(run))).await;
+        self.finish(&held, result.is_ok());
+        result
     }
 
     /// Logs the warnings that come due during the run.
-    pub(super) async fn watch(&self) -> Infallible {
+    async fn watch(&self) -> Infallible {
         let Ok(never) =
             run_until_interrupted(pin!(self.warn_if_grace_ends()), pin!(self.warn_of_overruns())).await;
         never
     }
 
     /// Counts a run whose body has returned.
-    pub(super) fn finish(&self, held: &Held, is_ok: bool) {
+    fn finish(&self, held: &Held, is_ok: bool) {
         if is_ok && !held.holds().any(|hold| hold.shutdown.needs_rerun.load(Ordering::Acquire)) {
             self.end(RunEnd::Succeeded);
-            self.job.metrics.set_last_success(SystemTime::now());
+            self.job.metrics.set_last_success(self.job.env().wall());
         } else {
             self.end(RunEnd::Failed);
         }
@@ -57,6 +81,7 @@ impl<'a> RunReport<'a> {
         let was_running = self.is_running.swap(false, Ordering::Relaxed);
         // Adding zero registers the series with a recorder that was installed after the job began.
         self.job.metrics.count_runs(end, was_running.into());
+        self.job.metrics.adjust_running(-f64::from(was_running));
         was_running
     }
 
@@ -78,10 +103,10 @@ impl<'a> RunReport<'a> {
         }
         let mut calendar = Calendar::new(self.job.schedule.clone(), self.time);
         loop {
-            ticks::next_tick(&mut calendar, drop).await;
+            ticks::next_tick(self.job.env(), &mut calendar, drop).await;
             let mut next_warning = self.job.next_overrun_warning.lock();
-            if *next_warning <= Moment::now() {
-                *next_warning = Moment::now() + OVERRUN_WARNING_INTERVAL;
+            if *next_warning <= self.job.env().now() {
+                *next_warning = self.job.env().now() + OVERRUN_WARNING_INTERVAL;
                 log::still_running(&self.job.name, self.time);
             }
         }
@@ -90,7 +115,9 @@ impl<'a> RunReport<'a> {
 
 impl Drop for RunReport<'_> {
     fn drop(&mut self) {
-        if self.end(RunEnd::Cancelled) && !*self.is_shutdown_logged.get_mut() {
+        if std::thread::panicking() {
+            self.end(RunEnd::Failed);
+        } else if self.end(RunEnd::Cancelled) && !*self.is_shutdown_logged.get_mut() {
             log::dropped_during_run(&self.job.name, self.time);
         }
     }

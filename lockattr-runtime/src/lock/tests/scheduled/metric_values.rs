@@ -12,17 +12,19 @@ fn runs(sums: &SummingRecorder, job: &str) -> [u64; 3] {
 fn success_age(sums: &SummingRecorder, job: &str) -> Option<Duration> {
     let bits = sums.count("lockattr_job_last_success_timestamp_seconds", job);
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs_f64(f64::from_bits(bits));
-    (bits != 0).then(|| time.elapsed().unwrap_or_default())
+    (bits != 0).then(|| {
+        SystemTime::try_from(start() + SECOND).expect("it is valid").duration_since(time).unwrap_or_default()
+    })
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_job_counts_its_own_runs() {
     let sums = SummingRecorder::default();
     let _recorder = metrics_0_24::set_default_local_recorder(&sums);
     let fixture = Fixture::new();
     let request = |key: &str| fixture.locker.lock(key).wait(HOUR);
 
-    fixture.spawn(request("later"), daily_at(Timestamp::now() + HOUR), async |_| Ok(()));
+    fixture.spawn(request("later"), daily_at(start() + HOUR), async |_| Ok(()));
     fixture.spawn(request("tenant:7").label("tenants"), due_now(), async |_| Ok(()));
     fixture.spawn(request("error"), due_now(), async |_| Err("no data"));
     fixture.spawn(request("panic"), due_now(), async |_| std::panic::resume_unwind(Box::new("a bad row")));
@@ -30,6 +32,8 @@ async fn each_job_counts_its_own_runs() {
     let dropped = fixture.spawn(request("dropped"), due_now(), |_| pending());
 
     fixture.until(|it| it.runs() == 5 && it.count(GAVE_UP) == 3).await;
+    let running = |job| f64::from_bits(sums.count("lockattr_job_running", job)) > 0.5;
+    assert_eq!(["dropped", "tenants", "panic", "hang"].map(running), [true, false, false, false]);
     dropped.abort();
     dropped.await.expect_err("it was aborted");
 
@@ -50,26 +54,26 @@ async fn each_job_counts_its_own_runs() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_reports_only_a_recorded_success_and_dates_it_back() {
     for rerun_failed in [false, true] {
         let sums = SummingRecorder::default();
         let _recorder = metrics_0_24::set_default_local_recorder(&sums);
         let fixture = Fixture::new();
-        let schedule = daily_at(Timestamp::now() - HOUR);
+        let schedule = daily_at(start() - HOUR);
         let request = fixture.locker.lock("k").rerun_failed(rerun_failed).wait(2 * HOUR);
         let earlier =
             request.clone().once_per_schedule(schedule.clone()).run_fallible(async |_| Ok::<_, ()>(()));
         assert!(matches!(earlier.await, Ok(Ok(()))));
         fixture.spawn(request, schedule, async |_| Ok(()));
-        fixture.until(|it| it.log.text().contains("lock not acquired")).await;
+        sleep(SECOND).await;
         assert_eq!(runs(&sums, "k"), [0; 3]);
         assert_eq!(success_age(&sums, "k").map(|age| age.as_secs() / 3600), rerun_failed.then_some(1));
     }
 }
 
 /// The signal must not change which nested calls a shutdown admits.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
     for (rerun_failed, expected) in [(false, [1, 0, 0]), (true, [0, 1, 0])] {
         let sums = SummingRecorder::default();
@@ -92,7 +96,7 @@ async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_paused_time_has_no_success_until_it_is_made_up_for() {
     let sums = SummingRecorder::default();
     let _recorder = metrics_0_24::set_default_local_recorder(&sums);

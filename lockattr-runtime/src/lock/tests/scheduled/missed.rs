@@ -2,9 +2,9 @@
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_missed_run_has_its_scheduled_time_and_succeeds_only_once() {
-    let time = Timestamp::from_second(Timestamp::now().as_second() - 5 * 3_600).expect("it is valid");
+    let time = Timestamp::from_second(start().as_second() - 5 * 3_600).expect("it is valid");
     let fixture = Fixture::new();
     let request = fixture.locker.lock("k").rerun_failed(true).max_runs(6).wait(HOUR);
     let run = |result: Result<(), u8>| {
@@ -20,12 +20,12 @@ async fn a_missed_run_has_its_scheduled_time_and_succeeds_only_once() {
     assert!(!fixture.log.text().contains("`catch_up`"), "{}", fixture.log.text());
 
     let job = fixture.spawn(request.wait(Wait::Forever), daily_at(time), async |_| Ok(()));
-    fixture.until(|it| it.log.text().matches("lock not acquired").count() == 2).await;
+    sleep(TIMEOUT).await;
     fixture.shut_down(job).await;
     assert_eq!(fixture.runs(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_missed_run_does_not_wait_for_a_holder() {
     let fixture = Fixture::new();
     let _guard = fixture.locker.lock("k").acquire().await.expect("it is free");
@@ -35,7 +35,7 @@ async fn a_missed_run_does_not_wait_for_a_holder() {
     assert!(error.is_busy() && !error.is_done(), "{error}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_missed_run_is_refused_just_before_the_next_or_with_unsupported_options() {
     let fixture = Fixture::new();
     let job = fixture.locker.lock("k");
@@ -48,9 +48,9 @@ async fn a_missed_run_is_refused_just_before_the_next_or_with_unsupported_option
         (job.once_per(HOUR), HOUR, "`once_per`"),
         (fixture.locker.lock_many(["j", "k"]), HOUR, "second key"),
     ] {
-        let run = request.run_missed(daily_at(Timestamp::now() + until_next), async |_| Err(()));
+        let run = request.run_missed(daily_at(start() + until_next), async |_| Err(()));
         let error = run.await.expect_err("it is refused");
         assert!(error.to_string().contains(expected), "{error}");
     }
-    assert_eq!(fixture.store.faults().calls(Verb::Acquire), 0);
+    assert_eq!(fixture.calls(Verb::Acquire), 0);
 }

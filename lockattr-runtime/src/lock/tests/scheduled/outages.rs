@@ -1,4 +1,4 @@
-//! A job without a `wait` outlasts a brief outage.
+//! Even a job with a `wait` of zero outlasts a brief outage.
 
 use super::*;
 
@@ -6,8 +6,11 @@ use super::*;
 async fn fail_first_call(fixture: &Fixture, fault: Fault) -> Job {
     fixture.store.faults().always(Verb::Acquire, fault);
     fixture.store.faults().always(Verb::Release, Fault::Refuse);
-    let job =
-        fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 5 * SECOND), async |_| Ok(()));
+    let job = fixture.spawn(
+        fixture.locker.lock("k").wait(Duration::ZERO),
+        daily_at(start() + 5 * SECOND),
+        async |_| Ok(()),
+    );
     fixture.until(|it| it.count(RETRYING) == 1).await;
     job
 }
@@ -16,7 +19,7 @@ async fn fail_first_call(fixture: &Fixture, fault: Fault) -> Job {
 async fn meet_own_grant(fixture: &Fixture) -> Job {
     let job = fail_first_call(fixture, Fault::LoseAnswer).await;
     fixture.store.faults().always(Verb::Acquire, Fault::LateAnswer(Duration::ZERO));
-    fixture.until(|it| it.log.text().matches("lock not acquired").count() > 1).await;
+    sleep(SECOND).await;
     assert!(is_key_held(&fixture.locker, "k").await && fixture.runs() == 0);
     job
 }
@@ -28,21 +31,21 @@ async fn assert_runs_after_recovery(fixture: &Fixture, job: Job) {
     assert_eq!((fixture.runs(), fixture.count("")), (1, 1), "{}", fixture.log.text());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rejected_acquisition_is_retried() {
     let fixture = Fixture::new();
     let job = fail_first_call(&fixture, Fault::Refuse).await;
     assert_runs_after_recovery(&fixture, job).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_grant_whose_response_was_lost_is_outwaited() {
     let fixture = Fixture::new();
     let job = meet_own_grant(&fixture).await;
     assert_runs_after_recovery(&fixture, job).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_stays_busy_after_a_failure_is_logged() {
     let fixture = Fixture::new();
     let job = meet_own_grant(&fixture).await;
@@ -53,12 +56,12 @@ async fn a_key_that_stays_busy_after_a_failure_is_logged() {
     assert_eq!(fixture.runs(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_permanent_error_is_not_retried() {
     let mut fixture = Fixture::new();
-    fixture.locker = Locker::new(Denying { inner: MemoryStore::new(), denials: Arc::new(u32::MAX.into()) });
-    let job =
-        fixture.spawn(fixture.locker.lock("k"), daily_at(Timestamp::now() + 5 * SECOND), async |_| Ok(()));
+    fixture.locker =
+        fixture.other_on(Denying { inner: MemoryStore::new(), denials: Arc::new(u32::MAX.into()) });
+    let job = fixture.spawn(fixture.locker.lock("k"), daily_at(start() + 5 * SECOND), async |_| Ok(()));
     fixture.until(|it| it.count(GAVE_UP) == 1).await;
 
     fixture.shut_down(job).await;

@@ -1,7 +1,6 @@
 //! A job without `rerun_failed` records how its run has ended.
 
 use super::*;
-use crate::lease::RunOutcome;
 
 async fn end_with(ending: &str) -> Result<(), &'static str> {
     match ending {
@@ -18,7 +17,7 @@ async fn assert_recorded(locker: &Locker, ending: &str) {
     assert_eq!(run.map(|run| run.outcome), Some(expected), "{ending}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn on_schedule_records_every_ending() {
     for ending in ["success", "error", "hang", "panic"] {
         let fixture = Fixture::new();
@@ -38,11 +37,11 @@ async fn on_schedule_records_every_ending() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn run_missed_records_its_result_and_uses_the_window() {
     for ending in ["success", "error"] {
-        let locker = Locker::new(MemoryStore::new());
-        let schedule = daily_at(Timestamp::now() - HOUR);
+        let locker = Fixture::new().locker;
+        let schedule = daily_at(start() - HOUR);
         let run = || locker.lock("job").run_missed(schedule.clone(), async |_| end_with(ending).await);
 
         assert_eq!(run().await.expect("it is free").is_ok(), ending == "success");

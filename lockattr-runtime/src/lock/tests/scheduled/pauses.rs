@@ -7,30 +7,17 @@ pub(super) const PAUSED: &str = "a scheduled job is paused";
 
 /// The job `k` has succeeded two days ago, and is now paused.
 pub(super) async fn paused_fixture() -> Fixture {
-    let hours_ago = Arc::new(AtomicU32::new(48));
-    let clock = Arc::clone(&hours_ago);
-    let mut fixture = Fixture::new();
-    fixture.store = FaultStore::new(MemoryStore::with_clock(move || {
-        let wall = SystemTime::UNIX_EPOCH.elapsed().expect("it is in the past");
-        (Moment::now(), wall.saturating_sub(HOUR * clock.load(Ordering::SeqCst)))
-    }));
-    // The first grant may start a collection, which can run after the clock has jumped.
-    fixture.locker = Locker::new(fixture.store.clone()).retention(7 * 24 * HOUR).expect("it is valid");
-
-    let request = fixture.locker.lock("k").once_per(24 * HOUR).rerun_failed(true);
-    assert!(matches!(request.run_fallible(async |_| Ok::<_, ()>(())).await, Ok(Ok(()))));
-    hours_ago.store(0, Ordering::SeqCst);
-
+    let fixture = Fixture::new();
     assert!(matches!(fixture.locker.pause("k", 2 * HOUR).await, Ok(Paused::Changed)));
     fixture
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_paused_job_warns_once_with_or_without_a_wait() {
     for (delay, wait) in [(5 * SECOND, Duration::ZERO), (Duration::ZERO, 8 * SECOND)] {
         let fixture = paused_fixture().await;
         let request = fixture.locker.lock("k").wait(wait);
-        let job = fixture.spawn(request, daily_at(Timestamp::now() + delay), async |_| Ok(()));
+        let job = fixture.spawn(request, daily_at(start() + delay), async |_| Ok(()));
 
         fixture.until(|it| it.count(PAUSED) == 1).await;
         fixture.shut_down(job).await;
@@ -38,7 +25,7 @@ async fn a_paused_job_warns_once_with_or_without_a_wait() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_job_runs_if_it_is_resumed_within_its_wait() {
     let fixture = paused_fixture().await;
     let request = fixture.locker.lock("k").rerun_failed(true).wait(HOUR);
@@ -46,7 +33,7 @@ async fn a_job_runs_if_it_is_resumed_within_its_wait() {
     assert!(by_hand.is_err_and(|error| error.is_paused()));
 
     let job = fixture.spawn(request, due_now(), async |_| Ok(()));
-    fixture.until(|it| it.log.text().contains("rule=")).await;
+    sleep(SECOND / 2).await;
     assert_eq!(fixture.runs(), 0);
 
     assert!(matches!(fixture.locker.resume("k").await, Ok(Paused::Changed)));

@@ -4,7 +4,7 @@ use super::*;
 
 const DROPPED: &str = "dropped during a run";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hung_run_warns_once_unless_it_has_a_max_hold() {
     let fixture = Fixture::new();
     let every_second = Schedule::with_time_zone("* * * * * *", "UTC").expect("it is valid");
@@ -12,23 +12,19 @@ async fn a_hung_run_warns_once_unless_it_has_a_max_hold() {
         fixture.spawn(request, every_second.clone(), |_| pending());
     }
     fixture.until(|it| it.runs() == 2 && it.count(STILL_GOING) > 0).await;
-    let mut ticks = every_second.ticks();
-    for _ in 0..3 {
-        ticks.tick().await;
-    }
+    sleep(3 * SECOND).await;
     assert_eq!(fixture.count(STILL_GOING), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_job_that_is_dropped_during_a_run_warns_unless_a_shutdown_has() {
     for shuts_down in [false, true] {
         let fixture = Fixture::new();
         let schedule = due_now();
         let job = fixture.spawn(fixture.locker.lock("k").wait(HOUR), schedule.clone(), |_| pending());
         fixture.until(|it| it.runs() == 1).await;
-        let standby =
-            fixture.spawn(Locker::new(fixture.store.clone()).lock("k").wait(HOUR), schedule, |_| pending());
-        fixture.until(|it| it.log.text().contains("rule=")).await;
+        let standby = fixture.spawn(fixture.other().lock("k").wait(HOUR), schedule, |_| pending());
+        sleep(SECOND / 2).await;
         if shuts_down {
             fixture.locker.shutdown(Duration::ZERO).await;
         }
@@ -40,7 +36,7 @@ async fn a_job_that_is_dropped_during_a_run_warns_unless_a_shutdown_has() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn max_runs_sets_the_number_of_runs_and_needs_on_schedule() {
     for max_runs in [1, 4] {
         let fixture = Fixture::new();
@@ -57,11 +53,11 @@ async fn max_runs_sets_the_number_of_runs_and_needs_on_schedule() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forced_release_cancels_the_run_until_its_window_is_reopened() {
     let fixture = Fixture::new();
     let schedule = due_now();
-    let request = || Locker::new(fixture.store.clone()).lock("k").rerun_failed(true).wait(HOUR);
+    let request = || fixture.other().lock("k").rerun_failed(true).wait(HOUR);
     let crashed =
         request().once_per_schedule(schedule.clone()).expires(HOUR).acquire().await.expect("it is free");
     fixture.locker.force_release("k", crashed.token()).await.expect("the store is up");
@@ -77,9 +73,9 @@ async fn a_forced_release_cancels_the_run_until_its_window_is_reopened() {
     fixture.until(|_| calls(Verb::Inspect) > before[1]).await;
     assert_eq!((fixture.runs(), calls(Verb::Acquire)), (0, before[0]));
 
-    Locker::new(fixture.store.clone()).reopen("k").await.expect("the store is up");
-    fixture.until(|it| it.log.text().matches("lock not acquired").count() == 4).await;
-    assert_eq!((fixture.runs(), fixture.count("")), (1, 3));
+    fixture.other().reopen("k").await.expect("the store is up");
+    sleep(10 * SECOND).await;
+    assert_eq!((fixture.runs(), fixture.count(UNFINISHED), fixture.count("")), (1, 1, 4));
 }
 
 /// Restarts without its data when it gets a request after `forgets` is set.
@@ -96,7 +92,7 @@ impl crate::store::Store for Forgetting {
         if !self.forgets.swap(false, Ordering::SeqCst) {
             return self.inner.acquire(request).await;
         }
-        let operator = Locker::new(self.inner.clone());
+        let operator = Locker::simulated(self.inner.clone(), &SimMachine::new(2));
         let record = operator.inspect("k").await.expect("it is up").expect("it is held");
         operator.force_release("k", record.token).await.expect("it is up");
         operator.reopen("k").await.expect("it is up");
@@ -104,19 +100,19 @@ impl crate::store::Store for Forgetting {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_standby_repeats_a_forgotten_run_only_with_rerun_failed() {
     for rerun_failed in [false, true] {
         let fixture = Fixture::new();
-        let store = Forgetting { inner: MemoryStore::new(), forgets: Arc::default() };
+        let store = Forgetting { inner: store_with_runs(48 * HOUR), forgets: Arc::default() };
         let schedule = due_now();
         let request = || {
-            let request = Locker::new(store.clone()).lock("k").once_per_schedule(schedule.clone());
+            let request = fixture.other_on(store.clone()).lock("k").once_per_schedule(schedule.clone());
             request.rerun_failed(rerun_failed).wait(HOUR)
         };
         let _run = request().await.expect("it is free");
         let standby = tokio::spawn(request().run_fallible(async |_| Ok::<_, ()>(())));
-        fixture.until(|it| it.log.text().contains("rule=")).await;
+        sleep(SECOND / 2).await;
 
         store.forgets.store(true, Ordering::SeqCst);
         let error = standby.await.expect("no panic").err().map(|error| format!("{error:?}"));
@@ -124,7 +120,7 @@ async fn a_standby_repeats_a_forgotten_run_only_with_rerun_failed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_run_that_stops_for_a_shutdown_hands_over_to_a_standby() {
     let fixture = Fixture::new();
     let schedule = due_now();
@@ -137,19 +133,26 @@ async fn a_run_that_stops_for_a_shutdown_hands_over_to_a_standby() {
     let request = |locker: &Locker| locker.lock("k").rerun_failed(true).wait(HOUR).expires(HOUR);
     let job = tokio::spawn(request(&fixture.locker).on_schedule(schedule.clone(), body));
     fixture.until(|it| it.runs() == 1).await;
-    fixture.spawn(request(&Locker::new(fixture.store.clone())), schedule, async |_| Ok(()));
+    fixture.spawn(request(&fixture.other()), schedule, async |_| Ok(()));
     fixture.shut_down(job).await;
     fixture.until(|it| it.runs() == 2).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_lease_that_outlasts_a_standby_names_the_option_to_change() {
     let frequent = Schedule::with_time_zone("*/4 * * * * *", "UTC").expect("it is valid");
     for (schedule, is_capped) in [(due_now(), false), (frequent, true)] {
         let fixture = Fixture::new();
-        let _crashed =
-            fixture.locker.lock("k").expires(HOUR).renew(false).acquire().await.expect("it is free");
-        let standby = Locker::new(fixture.store.clone()).lock("k").rerun_failed(true).wait(5 * SECOND);
+        let _crashed = fixture
+            .locker
+            .lock("k")
+            .record_outcome(true)
+            .expires(HOUR)
+            .renew(false)
+            .acquire()
+            .await
+            .expect("it is free");
+        let standby = fixture.other().lock("k").rerun_failed(true).wait(5 * SECOND);
         let job = fixture.spawn(standby, schedule, async |_| Ok(()));
         fixture.until(|it| it.count("stopped standing by") > 0).await;
         job.abort();
@@ -157,4 +160,22 @@ async fn a_lease_that_outlasts_a_standby_names_the_option_to_change() {
         let advice = ["increase `wait`", "shorten `expires`"].map(|text| fixture.count(text) > 0);
         assert_eq!(advice, [!is_capped, is_capped], "{}", fixture.log.text());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_that_has_seen_a_run_does_not_repeat_it_after_the_store_forgets_it() {
+    let fixture = Fixture::new();
+    let schedule = due_now();
+    let run = fixture.other().lock("k").once_per_schedule(schedule.clone()).await.expect("it is free");
+    fixture.spawn_lasting(SECOND, &schedule, |locker| locker.lock("k"));
+    sleep(SECOND / 2).await;
+
+    drop(run);
+    sleep(SECOND / 10).await;
+    // What an earlier snapshot would show: a free key, whose last window is another one.
+    fixture.other().lock("k").once_per(SECOND / 1000).run(async |_| ()).await.expect("it is free");
+    fixture.locker.reopen("k").await.expect("the store is up");
+
+    sleep(2 * HOUR).await;
+    assert_eq!((fixture.runs(), fixture.count("has lost the record")), (0, 1));
 }

@@ -53,6 +53,8 @@ pub(super) struct Check {
     epoch: Option<(i64, i64)>,
     is_replicated: bool,
     is_unavailable: bool,
+    /// The time since the epoch changed.
+    age: Option<Duration>,
     grace_end: Moment,
 }
 
@@ -177,6 +179,7 @@ impl<D: Dialect> SqlStore<D> {
             epoch: read_epoch::<D>(&rows),
             is_replicated: get("is_replicated") == Some(1),
             is_unavailable: rows.is_empty(),
+            age: time("age_ms"),
             grace_end: Moment::now() + left,
         });
         Ok(())
@@ -266,6 +269,11 @@ impl<D: Dialect> ServerMonitor for SqlStore<D> {
 
     fn changed_at(&self) -> Moment {
         Moment::from_nanos(self.monitor.changed_at.load(Ordering::Acquire))
+    }
+
+    fn time_since_change(&self, _: &Lease) -> Option<Duration> {
+        let check = (*self.monitor.last.lock())?;
+        Some(check.age? + Moment::now().since(check.sent))
     }
 
     fn time_to_confirm(&self, _: &Lease, confirmed_at: Moment) -> Option<Duration> {

@@ -136,6 +136,10 @@ impl ServerMonitor for Monitor {
         self.findings.lock().changed_at.unwrap_or_default()
     }
 
+    fn time_since_change(&self, lease: &Lease) -> Option<Duration> {
+        marker::time_since_change(&*self.known_node(lease)?.open_connection()?, prefix(lease))
+    }
+
     fn time_to_confirm(&self, lease: &Lease, confirmed_at: Moment) -> Option<Duration> {
         // With `replicas`, even a surviving lease is not renewed until they have resynchronized, which by default takes
         // longer than the grace period. No grant succeeds until then either, and a lost lease is reported at once.

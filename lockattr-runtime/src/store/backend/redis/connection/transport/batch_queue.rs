@@ -50,7 +50,7 @@ pub(crate) enum BatchOp {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BatchGroupKey {
     Acquire { ttl: u64, args: LeaseOptionArgs },
-    Release { min_hold: u64, is_success: bool, is_transient: bool },
+    Release { min_hold: u64, outcome_prefix: &'static str, is_transient: bool },
 }
 
 pub(super) struct QueuedRequest {
@@ -80,7 +80,14 @@ impl QueuedRequest {
             ),
             BatchOp::Release { keep, is_transient } => {
                 let min_hold = keep.map_or(0, codec::micros_ceil);
-                (BatchGroupKey::Release { min_hold, is_success: lease.is_success, is_transient }, None)
+                (
+                    BatchGroupKey::Release {
+                        min_hold,
+                        outcome_prefix: codec::outcome_prefix(lease),
+                        is_transient,
+                    },
+                    None,
+                )
             }
         };
         let (key, holder) = (Arc::clone(&lease.key), Arc::clone(&lease.holder));

@@ -52,5 +52,7 @@ pub(super) struct Check {
     pub(super) sent: Moment,
     /// When the server last changed, by its own clock.
     pub(super) since: u64,
+    /// The time since then.
+    pub(super) age: Option<Duration>,
     pub(super) grace_end: Moment,
 }

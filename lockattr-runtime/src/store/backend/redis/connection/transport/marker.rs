@@ -81,6 +81,11 @@ pub(crate) fn known_grace(
     (!can_age || now.since(check.sent) < occasion.max_check_age()).then(|| now.until(check.grace_end))
 }
 
+pub(crate) fn time_since_change(connection: &NodeConnection, prefix: &str) -> Option<Duration> {
+    let check = *connection.checks.last.lock().get(prefix)?;
+    Some(check.age? + Moment::now().since(check.sent))
+}
+
 /// Checks the server with the marker `key`. Returns the rest of its grace period, or `None` if the node has moved on to
 /// another server. The inner `Result` has the driver's unconverted error.
 pub(crate) async fn check(
@@ -128,7 +133,7 @@ async fn read(
         Ok(response) => response,
         // The marker's slot is migrating, which must not block the node's other keys.
         Err(error) if error.code() == Some("ASK") => {
-            return Ok(Some(Ok(Check { sent, since: 0, grace_end: sent })));
+            return Ok(Some(Ok(Check { sent, since: 0, age: None, grace_end: sent })));
         }
         Err(error) if error.code() == Some("MOVED") && !discovery.is_cluster_primary() => {
             return Ok(Some(Err("the marker's key belongs to another node of the cluster")));
@@ -159,10 +164,11 @@ async fn read(
         _ => None,
     };
     // The age is negative if the clock went back, and the grace period must not grow by that step.
-    let left = length.zip(u64::try_from(age).ok()).map_or(Duration::ZERO, |(length, age)| {
-        node.grace.unwrap_or(length).saturating_sub(Duration::from_micros(age))
-    });
-    Ok(Some(Ok(Check { sent, since, grace_end: received + left })))
+    let age = u64::try_from(age).ok().map(Duration::from_micros);
+    let left = length
+        .zip(age)
+        .map_or(Duration::ZERO, |(length, age)| node.grace.unwrap_or(length).saturating_sub(age));
+    Ok(Some(Ok(Check { sent, since, age, grace_end: received + left })))
 }
 
 /// Whether the Sentinels name another primary, by a query from no earlier than `since`. Each query opens a connection, so
@@ -212,7 +218,7 @@ fn record(
         findings.denied_prefix.take_if(|denied| *denied == prefix);
     }
 
-    let check = found.unwrap_or(Check { sent: Moment::NEVER, since: 0, grace_end: now });
+    let check = found.unwrap_or(Check { sent: Moment::NEVER, since: 0, age: None, grace_end: now });
     if last.len() >= MAX_PREFIXES {
         last.clear();
     }
