@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::servers::Server;
-use crate::servers::redis::Redis;
+use crate::servers::redis::{Redis, with_grace};
 #[cfg(feature = "zookeeper")]
 use crate::servers::zookeeper::ZooKeeper;
 use crate::support::{User, eventually, exit_code, is_running, output_text, signal_child};
@@ -150,6 +150,45 @@ fn a_store_outage_kills_the_command_before_the_lease_expires() {
     let (code, printed) = wait_for_exit(running);
     assert_eq!(code, 75, "{printed}");
     assert!(printed.contains("could not be renewed") && printed.contains("refused"), "{printed}");
+}
+
+/// Only SIGKILL stops it. It creates the file `told` at SIGTERM.
+const STUBBORN: &str = "trap 'touch told' TERM; started; while :; do sleep 0.05; done";
+
+/// Redis crashes and loses the lock. It returns after `outage`.
+fn assert_killed_before_the_next_grant(outage: impl FnOnce(&User)) {
+    let mut server = Server::start(Redis::default()).unwrap();
+    let user = User::with_url(&format!("{}?lockattr_grace=6", with_grace(&server.url())));
+    // The whole `--kill-after` would outlast the grace period.
+    let running = user.start_holder("-k k --expires 30 --kill-after 10", STUBBORN);
+    let command = user.wait_for_number("pid");
+    server.kill().unwrap();
+    outage(&user);
+    server.restart().unwrap();
+
+    let is_gone = format!("! grep -qs '^State:.[RSD]' /proc/{command}/status");
+    let next = user.run_script("-k k -w 60", &is_gone).output().unwrap();
+    assert!(next.status.success(), "the commands overlap: {}", output_text(&next));
+    assert_eq!(wait_for_exit(running).0, 75);
+}
+
+#[test]
+fn a_slow_command_is_killed_before_a_restarted_redis_grants_its_key() {
+    assert_killed_before_the_next_grant(|_| {});
+}
+
+#[test]
+fn a_command_that_is_already_stopping_is_killed_before_a_restarted_redis_grants_its_key() {
+    assert_killed_before_the_next_grant(|user| eventually("SIGTERM arrives", || user.file("told").exists()));
+}
+
+#[test]
+fn a_command_whose_lock_is_broken_gets_no_advice_on_kill_after() {
+    let user = User::new();
+    let running = user.start_holder("-k k --expires 9 --wait-for-children", STUBBORN);
+    break_lock(&user, "");
+    let (code, printed) = wait_for_exit(running);
+    assert!(code == 75 && user.file("told").exists() && !printed.contains("--kill-after"), "{printed}");
 }
 
 #[cfg(feature = "zookeeper")]
