@@ -26,15 +26,15 @@ fn start_waiting_run(user: &User, options: &str) -> Child {
 fn a_run_whose_children_are_terminated_fails_and_is_repeated() {
     for (code, expected) in [(0, 75), (3, 3)] {
         let user = User::new();
-        let printed = user.call(&format!("run {JOB} -c 'sleep 1000 & exit {code}'"), expected);
+        let printed = user.call(&format!("run {JOB} -c 'tail -f /dev/null & exit {code}'"), expected);
         assert!(printed.contains("--wait-for-children") && printed.contains("as a failure"), "{printed}");
         assert_eq!(user.show("k")["last_run"]["outcome"], "failed");
         assert_eq!(user.call(&format!("run {JOB} -n -- echo again"), 0), "again\n");
     }
     // A script that ends its tunnel succeeds.
-    assert_eq!(User::new().call(r#"run -k k -c 'sleep 1000 & trap "kill $!" EXIT'"#, 0), "");
+    assert_eq!(User::new().call(r#"run -k k -c 'tail -f /dev/null & trap "kill $!" EXIT'"#, 0), "");
 
-    for (script, expected) in [("sleep 1000 &", true), ("true", false)] {
+    for (script, expected) in [("tail -f /dev/null &", true), ("true", false)] {
         let (_, printed) = code_and_output(&mut User::new().run_script(&format!("{JOB} --json"), script));
         assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()["children_terminated"], expected);
     }
@@ -79,7 +79,7 @@ fn a_lost_lock_stops_awaited_children() {
 #[test]
 fn children_that_a_forwarded_signal_terminates_are_reported() {
     let user = User::new();
-    let run = user.start_holder("-k k --kill-after 20", "(sleep 1; started; sleep 1000) &");
+    let run = user.start_holder("-k k --kill-after 20", "(sleep 1; started; tail -f /dev/null) &");
     signal_child(&run, Signal::TERM);
     assert!(
         String::from_utf8(run.wait_with_output().unwrap().stderr).unwrap().contains("--wait-for-children")
@@ -97,7 +97,7 @@ fn assert_names_leftover(nested: &str) {
     let user = user_at_night();
     // The job's wait is too short to create the store.
     call(&user, "run -k other -- true", 0);
-    let line = format!("job report '* * * * * *' -- {nested} sh -c 'sleep 100 & echo $! > pid'");
+    let line = format!("job report '* * * * * *' -- {nested} sh -c 'tail -f /dev/null & echo $! > pid'");
     let mut run = start_until(&user, &line, "due again");
     let tunnel = user.wait_for_number("pid");
     assert!(log(&user).contains(&format!("process {tunnel} (")), "{}", log(&user));
@@ -114,10 +114,10 @@ fn max_hold_names_a_leftover() {
     for (flag, nested) in [("", ""), ("--json", ""), ("", NESTED)] {
         let text = call(
             &user_at_night(),
-            &format!("{NIGHTLY} {flag} --max-hold 5 -- {nested} sh -c 'sleep 100 &'"),
+            &format!("{NIGHTLY} {flag} --max-hold 5 -- {nested} sh -c 'tail -f /dev/null &'"),
             75,
         );
-        assert!(text.contains("(sleep) in the background") && !text.contains("--kill-after"), "{text}");
+        assert!(text.contains("(tail) in the background") && !text.contains("--kill-after"), "{text}");
     }
 }
 

@@ -57,7 +57,7 @@ fn a_full_stderr_pipe_does_not_block_the_release() {
     let (_reader, mut writer) = std::io::pipe().unwrap();
     // Fill the pipe's buffer.
     writer.write_all(&vec![b'x'; 65_536]).unwrap();
-    let mut run = user.run_script("-v -k k --kill-after 0.2", "sleep 1000 & exit 0");
+    let mut run = user.run_script("-v -k k --kill-after 0.2", "tail -f /dev/null & exit 0");
     let mut running = run.stderr(writer).spawn().unwrap();
     drop(run);
     assert_eq!(exit_code(running.wait().unwrap()), 75);

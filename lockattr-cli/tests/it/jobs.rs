@@ -119,7 +119,7 @@ fn a_failed_run_is_repeated_only_on_request() {
 fn background_processes_finish_unless_they_reach_max_hold() {
     let user = user_at_night();
     assert_eq!(call(&user, "job a @daily --kill-after 0.1 -- sh -c '(sleep 1; echo ran) &'", 0), "ran\n");
-    call(&user, "job b @daily --max-hold 0.1 -- sh -c 'sleep 100 &'", 75);
+    call(&user, "job b @daily --max-hold 0.1 -- sh -c 'tail -f /dev/null &'", 75);
 }
 
 #[test]

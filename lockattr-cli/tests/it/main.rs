@@ -30,6 +30,7 @@ mod operators;
 mod outcomes;
 mod pauses;
 mod process_groups;
+mod process_shapes;
 mod recipes;
 mod s3;
 mod samples;

@@ -94,7 +94,7 @@ const COMMANDS: &[Row] = &[
     ("lockattr run -k job --once-per 366d --rerun-failed -n -E 3 -- true", 3, ""),
     ("lockattr run -k a --takeover-dir leases -- true && lockattr run -k a --no-takeover -- true", 0, ""),
     ("lockattr run -k a --max-hold 0.1 -- sleep 1000", 75, ""),
-    ("lockattr run -k a --kill-after 0.1 -c 'sleep 1000 &'", 75, ""),
+    ("lockattr run -k a --kill-after 0.1 -c 'tail -f /dev/null &'", 75, ""),
     (
         "lockattr run -k yearly --once-per @yearly --catch-up --rerun-failed --json -- true",
         0,

@@ -166,20 +166,21 @@ fn a_short_lived_background_process_may_finish() {
 #[test]
 fn background_processes_are_terminated_unless_they_use_setsid() {
     let user = User::new();
-    let text = "sleep 1000 & echo $! > in; setsid sh -c 'echo $$ > out; exec sleep 1000' & \
+    let text = "tail -f /dev/null & echo $! > in; setsid sh -c 'echo $$ > out; exec sleep 1000' & \
                 until [ -s out ]; do sleep 0.01; done";
     let mut run = user.run_script("-k k --kill-after 0.2", text);
     let run = run.stdout(Stdio::null()).stderr(fs::File::create(user.file("said")).unwrap());
     assert_eq!(exit_code(run.status().unwrap()), 75);
     assert!(!is_running(user.wait_for_number("in")) && is_running(user.wait_for_number("out")));
-    assert!(fs::read_to_string(user.file("said")).unwrap().contains("`setsid`"));
+    assert!(fs::read_to_string(user.file("said")).unwrap().contains("`setsid -f`"));
     signal_pid(user.wait_for_number("out"), Signal::KILL);
 }
 
 #[test]
 fn the_grace_period_is_capped_at_a_third_of_the_lease() {
     let user = User::new();
-    let mut run = user.run_script("-k k --expires 3 --kill-after 1h", "sleep 1000 & exit 0").spawn().unwrap();
+    let mut run =
+        user.run_script("-k k --expires 3 --kill-after 1h", "tail -f /dev/null & exit 0").spawn().unwrap();
     eventually("the run ends", || !is_running(run.id().try_into().unwrap()));
     assert_eq!(exit_code(run.wait().unwrap()), 75);
 }

@@ -95,10 +95,10 @@ fn a_waiting_run_starts_only_after_the_job_is_gone() {
 }
 
 #[test]
-fn a_process_in_its_own_session_keeps_the_key_without_the_descriptor() {
+fn a_daemon_keeps_the_key_without_the_descriptor() {
     let user = User::new();
     fs::write(user.file("job.sh"), CLOSE_DESCRIPTORS_AND_HANG).unwrap();
-    let mut holder = Holder::start(&user, "", "started; setsid bash job.sh & wait");
+    let mut holder = Holder::start(&user, "", "setsid -f bash job.sh; started; exec sleep 1000");
     let job = user.wait_for_number("job");
     holder.kill_run();
     wait_until_closed(holder.command);
@@ -113,7 +113,8 @@ fn a_process_in_its_own_session_keeps_the_key_without_the_descriptor() {
 fn a_job_that_survives_the_run_and_the_watchdog_keeps_the_key() {
     let user = User::new();
     // A script may use all descriptors up to 9.
-    let script = "exec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1; sleep 1000 & echo $! > job; started; wait";
+    let script = "exec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1
+        setsid sh -c 'echo $$ > job; exec sleep 1000' & started; wait";
     let mut holder = Holder::start(&user, "", script);
     let job = user.wait_for_number("job");
     signal_pid(holder.watchdog, Signal::KILL);
@@ -186,11 +187,13 @@ fn both_keys_of_a_killed_nested_run_are_taken_over() {
 }
 
 #[test]
-fn a_process_in_its_own_session_keeps_the_key_of_a_nested_run() {
+fn a_daemon_keeps_the_key_of_a_nested_run() {
     let user = User::new();
     fs::write(user.file("job.sh"), CLOSE_DESCRIPTORS_AND_HANG).unwrap();
-    let mut holder =
-        Holder::start(&user, "", "started; lockattr run -k inner -c 'setsid bash job.sh & wait'");
+    let script =
+        "started; lockattr run -k inner -c 'setsid -f bash job.sh; echo $$ > inner; exec sleep 1000'";
+    let mut holder = Holder::start(&user, "", script);
+    user.wait_for_number("inner");
     let job = user.wait_for_number("job");
     holder.kill_run();
     let while_running = code_and_output(&mut user.lockattr("run -w 3 -k inner -- true"));
@@ -249,6 +252,7 @@ fn operator_commands_and_tickets_create_no_directory() {
 fn the_outer_run_waits_for_the_work_of_a_killed_inner_run() {
     let user = User::new();
     fs::write(user.file("job.sh"), "sleep 1; kill -9 $1; sleep 1; touch finished").unwrap();
-    user.run_script("-k k", "lockattr run -k inner -c 'setsid -w sh job.sh $PPID'").status().unwrap();
+    let script = "lockattr run -k inner -c 'setsid -f sh job.sh $PPID; exec sleep 1000'";
+    user.run_script("-k k", script).status().unwrap();
     assert!(user.file("finished").exists());
 }
