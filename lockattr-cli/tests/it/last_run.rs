@@ -227,7 +227,7 @@ fn a_failed_health_check_names_its_cause() {
         ("never", "No run is recorded"),
         ("webhook", "with a window and --rerun-failed"),
         ("webhook", "last run ended; runs of this kind record no outcome"),
-        ("bad", "not a recorded success"),
+        ("bad", "No recorded success started within 1h"),
     ] {
         let (code, text) = code_and_output(&mut user.lockattr(&format!("show {key} --succeeded-within 1h")));
         assert!(code == 1 && text.contains(cause), "{code}: {text}");

@@ -87,7 +87,7 @@ impl InvalidSchedule {
 
 impl Schedule {
     /// Parses a cron expression in the time zone of its prefix, or else in UTC. It also parses an interval, such as
-    /// `@every 90m`.
+    /// `@every 90m`, which may have an [offset](Self::every_with_offset) after a plus sign, as in `@every 1h +5m`.
     ///
     /// The `CRON_TZ` environment variable does not choose the zone. If it differs from the system's, a warning is logged.
     ///

@@ -51,6 +51,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "lock::connect",
         &["rt", "store::contract", "store::connect", "lock::state", "lock::engine", "lock::locker"],
     ),
+    ("cli", &["lock"]),
     ("registry", &["rt", "lock"]),
     ("macro_support", &["rt", "held", "lock", "registry"]),
 ];

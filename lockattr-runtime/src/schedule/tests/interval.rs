@@ -38,7 +38,7 @@ fn an_interval_out_of_bounds_or_with_a_zone_is_refused() {
 #[test]
 fn every_second_monday_ignores_a_clock_change() {
     let schedule = Schedule::new("@every 14d +4d3h").unwrap();
-    let [before, after] = ["2027-03-22T03:00:00Z", "2027-04-05T03:00:00Z"].map(time);
+    let [before, after] = ["2027-03-15T03:00:00Z", "2027-03-29T03:00:00Z"].map(time);
 
     assert_eq!(schedule.next_run_after(before), Some(after));
     assert_eq!(schedule.previous_run_before(after), Some(before));

@@ -142,7 +142,6 @@ fn the_error_names_an_unsupported_form() {
         ("cannot wrap", &["0 22-5 * * *", "0 12,22-5/2 * * *", "0 0 * NOV-FEB *"]),
         ("Jenkins", &["H 2 * * *", "H/15 * * * *", "H(0-29) 2 * * THU"]),
         ("OpenBSD", &["0~30 2 * * *", "~ 2 * * *"]),
-        ("`@every` ignores time zones", &["@every 5m"]),
         ("such as `*/5 * * * *`", &["rate(5 minutes)"]),
         ("the second field", &["61 * * * * *"]),
         ("the minute field", &["61 * * * *", "0 61 * * * *", "*/0 * * * *"]),

@@ -454,6 +454,6 @@ async fn a_starting_job_catches_up_after_a_restart_only_if_it_may_repeat_a_run()
         }
     };
     assert!(catches_up("before").await);
-    crash(&mut server, Redis::settled());
+    crash(&mut server, Redis::default());
     assert_eq!(tokio::join!(catches_up("after"), catches_up("repeatable")), (false, true));
 }

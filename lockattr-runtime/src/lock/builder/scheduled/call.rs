@@ -3,14 +3,15 @@
 //! Invariant: a permit covers one attempt, and never a wait for the key. A standby that kept its permit would take it
 //! from a job that could run.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::ops::ControlFlow::{Break, Continue};
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use jiff::Timestamp;
 
-use super::complete::Outcome;
+use super::complete::{MAX_READ_DELAY, Outcome};
 use super::job::Job;
 use super::report::RunReport;
 use super::standby::{Blocker, Standby};
@@ -19,6 +20,7 @@ use crate::error::{LockError, LossCause};
 use crate::lease::LastRun;
 use crate::lock::builder::failure::{BoxError, catch_panic};
 use crate::observe::scheduled::{self as log, RunEnd};
+use crate::rt::future::run_until_interrupted;
 use crate::ticks;
 
 impl Job {
@@ -26,7 +28,7 @@ impl Job {
     pub(super) async fn call<E: Into<BoxError>>(
         &self,
         time: Timestamp,
-        standby: &mut Standby<'_>,
+        standby: &Standby<'_>,
         previous: Option<LastRun>,
         body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
     ) -> Result<Outcome, LockError> {
@@ -65,28 +67,50 @@ impl Job {
     async fn attempt_with_permit<E: Into<BoxError>>(
         &self,
         permit: LockBuilder,
-        standby: &mut Standby<'_>,
+        standby: &Standby<'_>,
         report: &RunReport<'_>,
         body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
     ) -> Result<Outcome, LockError> {
         // Kept apart from the permit's result, because a permit that is lost after the run must not hide its success.
         let mut outcome = None;
-        let (slot, reader) = (&mut outcome, &mut *standby);
+        let (slot, has_permit) = (&mut outcome, &AtomicBool::new(false));
         let queued = permit.run(async move |_| {
-            *slot = Some(match reader.read().await {
+            has_permit.store(true, Ordering::Relaxed);
+            *slot = Some(match standby.read().await {
                 Continue(previous) => self.attempt(previous, report, body).await,
                 Break(outcome) => Ok(outcome),
             });
         });
 
-        match (queued.await, outcome) {
+        // The store may forget another process's run long before this one's turn, so it has to learn of that run meanwhile.
+        let reading = async {
+            loop {
+                ticks::sleep(self.env(), MAX_READ_DELAY).await;
+                let read =
+                    if has_permit.load(Ordering::Relaxed) { pending().await } else { standby.read().await };
+                match read {
+                    Continue(_) | Break(Outcome::NotAcquired(_)) => {}
+                    Break(_) if has_permit.load(Ordering::Relaxed) => {}
+                    Break(outcome) => return outcome,
+                }
+            }
+        };
+        let queued = match run_until_interrupted(pin!(reading), pin!(queued)).await {
+            Ok(queued) => queued,
+            Err(outcome) => return Ok(outcome),
+        };
+
+        match (queued, outcome) {
             (_, Some(outcome)) => outcome,
             (Ok(()), None) => Ok(Outcome::TooLate),
             // Another process may have got a permit for this run.
-            (Err(error @ LockError::Busy { .. }), None) => Ok(match standby.read().await {
+            (Err(LockError::Busy { locked, .. }), None) => Ok(match standby.read().await {
                 Break(outcome @ (Outcome::Done | Outcome::StandingBy(Blocker::ThisRun(_)))) => outcome,
                 _ => Outcome::Abandoned(
-                    format!("the job's `limit` had no permit for it in time: {error}").into(),
+                    format!(
+                        "its limit {locked} had no permit in time; raise the `limit`, or shorten the runs"
+                    )
+                    .into(),
                 ),
             }),
             // During a deployment, others may hold the key with another number of permits.

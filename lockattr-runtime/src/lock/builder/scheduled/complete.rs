@@ -20,7 +20,7 @@ const FIRST_RERUN_DELAY: (Duration, u32) = (Duration::from_secs(30), 8);
 const LATER_RERUN_DELAY: (Duration, u32) = (Duration::from_secs(300), 2);
 /// The delay between two reads. It doubles if nobody would take over the run.
 const MIN_READ_DELAY: Duration = Duration::from_secs(1);
-const MAX_READ_DELAY: Duration = Duration::from_secs(30);
+pub(super) const MAX_READ_DELAY: Duration = Duration::from_secs(30);
 /// The delay after a store error, which doubles too.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -65,14 +65,14 @@ impl Job {
         time: Timestamp,
         body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E> + Clone,
     ) -> Result<(), LockError> {
-        let mut standby = Standby::new(self, time);
+        let standby = Standby::new(self, time);
         let mut progress = Progress::new(self, time);
         let mut outcome = Outcome::TooLate;
 
         while let Some(left) = self.time_left(time) {
             progress.is_capped = left.is_capped;
             let next = match self.unless_stopped(standby.read()).await {
-                Some(Continue(previous)) => self.call(time, &mut standby, previous, body.clone()).await?,
+                Some(Continue(previous)) => self.call(time, &standby, previous, body.clone()).await?,
                 Some(Break(outcome)) => outcome,
                 None => Outcome::Stopped,
             };
@@ -187,22 +187,22 @@ impl<'a> Progress<'a> {
         match outcome {
             Outcome::Done | Outcome::Cut | Outcome::StandingBy(Blocker::ForcedRelease) => {}
             Outcome::TooLate => log::dropped(&job.name, time),
-            Outcome::Stopped if job.is_stopped.load(Ordering::Relaxed) => {}
+            Outcome::Stopped if job.is_stopped.load(Ordering::Relaxed) => log::left_by_stop(&job.name, time),
             Outcome::Stopped => log::left_by_shutdown(&job.name, time),
             Outcome::StandingBy(Blocker::Pause) => log::paused(&job.name, time),
             Outcome::StandingBy(blocker) if self.skips(blocker) => {}
             // A longer wait would change nothing.
             Outcome::StandingBy(Blocker::ThisRun(_))
                 if self.store_errors == 0 && (self.is_capped || !job.rerun_failed()) => {}
-            Outcome::StandingBy(Blocker::ThisRun(holder) | Blocker::OtherRun(holder))
-                if !job.wait().is_zero() =>
-            {
+            Outcome::StandingBy(Blocker::ThisRun(holder)) if !job.wait().is_zero() => {
                 log::stopped_standing_by(&job.name, time, holder, self.is_capped);
             }
-            Outcome::StandingBy(
-                Blocker::ThisRun(holder) | Blocker::OtherRun(holder) | Blocker::OtherHolder(holder),
-            ) => {
-                self.log_error(holder);
+            Outcome::StandingBy(Blocker::OtherRun(holder)) => {
+                let advice = log::advice_on_wait(self.is_capped);
+                self.log_error(&format!("it is skipped, because {holder} for an earlier run; {advice}"));
+            }
+            Outcome::StandingBy(Blocker::ThisRun(holder) | Blocker::OtherHolder(holder)) => {
+                self.log_error(holder)
             }
             Outcome::Raced(error) => log::stopped_standing_by(&job.name, time, error, self.is_capped),
             Outcome::NotAcquired(error) => log::gave_up(&job.name, time, error, None),

@@ -8,7 +8,7 @@ use tracing::Instrument as _;
 use super::job::Job;
 use super::report::RunReport;
 use super::{LockBuilder, ScheduledRun};
-use crate::error::LockError;
+use crate::error::{LockError, WaitLimit};
 use crate::lock::builder::failure::BoxError;
 use crate::observe::scheduled::{self as log, RunEnd};
 use crate::rt::future::BoxFuture;
@@ -130,47 +130,59 @@ impl Job {
         body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
     ) -> Result<Result<(), E>, LockError> {
         self.validate()?;
+        let run = self.attempt_by_hand(allows_extra_run, body);
+        let mut result = match self.permit_request(self.now()) {
+            Some(permit) => permit.run(async move |_| run.await).await.flatten(),
+            None => run.await,
+        };
+        if let Err(LockError::Busy { wait_limit: limit @ (WaitLimit::Wait | WaitLimit::Schedule), .. }) =
+            &mut result
+        {
+            *limit = WaitLimit::ManualRun;
+        }
+        result
+    }
+
+    async fn attempt_by_hand<E>(
+        &self,
+        allows_extra_run: bool,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
+    ) -> Result<Result<(), E>, LockError> {
+        let previous =
+            self.request.locker.inspect_job(self.name.key()).await?.and_then(|record| record.last_run);
+
+        // Nothing is awaited between this and the attempt, which would otherwise take the window of a later time.
         let now = self.now();
-        let (window, time) =
-            self.schedule.current_window(now).ok().zip(self.schedule.latest_run_at(now)).unzip();
         // A window opens before its scheduled time, and the store's clock may be ahead.
-        let may_use_window = window.is_some_and(|window| !window.is_near_boundary);
-        let Some(time) = time.filter(|_| may_use_window || allows_extra_run) else {
+        let may_use_window = self.schedule.current_window(now).is_ok_and(|window| !window.is_near_boundary);
+        let Some(time) = self.schedule.latest_run_at(now).filter(|_| may_use_window || allows_extra_run)
+        else {
             return Err(self.invalid(
                 "the next scheduled run is about to start, and this one would take its place".to_owned(),
             ));
         };
 
-        let report = &RunReport::new(self, time);
-        let run = async move {
-            let previous =
-                self.request.locker.inspect_job(self.name.key()).await?.and_then(|record| record.last_run);
-            // Only an attempt that is granted takes the body.
-            let mut body = Some(body);
-            if may_use_window {
-                match attempt(self.scheduled_request(time, previous.as_ref()), report, &mut body).await {
-                    Err(LockError::Busy { used_window: Some(_), .. }) if allows_extra_run => {}
-                    result => return result,
-                }
+        let report = RunReport::new(self, time);
+        let mut body = Some(body);
+        if may_use_window {
+            match attempt(self.scheduled_request(time, previous.as_ref()), &report, &mut body).await {
+                Err(LockError::Busy { used_window: Some(_), .. }) if allows_extra_run => {}
+                result => return result,
             }
-            attempt(self.extra_request(time, previous.as_ref()), report, &mut body).await
-        };
-
-        let result = match self.permit_request(time) {
-            Some(permit) => permit.run(async move |_| run.await).await.flatten(),
-            None => run.await,
-        };
-        report.end(RunEnd::Failed);
-        result
+        }
+        attempt(self.extra_request(time, previous.as_ref()), &report, &mut body).await
     }
 }
 
+/// Takes the body only if the key is granted.
 async fn attempt<E>(
     request: LockBuilder,
     report: &RunReport<'_>,
     body: &mut Option<impl AsyncFnOnce(ScheduledRun) -> Result<(), E>>,
 ) -> Result<Result<(), E>, LockError> {
-    request
+    let result = request
         .run_fallible(async move |held| report.run(held, body.take().expect("a job runs once")).await)
-        .await
+        .await;
+    report.end(RunEnd::Failed);
+    result
 }

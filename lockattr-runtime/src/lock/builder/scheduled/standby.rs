@@ -4,6 +4,7 @@
 //! makes an attempt, and the store decides.
 
 use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -33,21 +34,21 @@ pub(super) struct Standby<'a> {
     time: Timestamp,
     window_end: Timestamp,
     /// Only set without `rerun_failed`. The store may forget the run, but this process does not.
-    has_seen_run: bool,
+    has_seen_run: AtomicBool,
 }
 
 impl<'a> Standby<'a> {
     pub(super) fn new(job: &'a Job, time: Timestamp) -> Self {
         let until_end = job.schedule.window_for(time, time).map_or(Duration::ZERO, |window| window.until_end);
-        Self { job, time, window_end: time + until_end, has_seen_run: false }
+        Self { job, time, window_end: time + until_end, has_seen_run: false.into() }
     }
 
     /// Continues with the key's last run if the job should make an attempt.
-    pub(super) async fn read(&mut self) -> ControlFlow<Outcome, Option<LastRun>> {
-        let job = self.job;
+    pub(super) async fn read(&self) -> ControlFlow<Outcome, Option<LastRun>> {
+        let (job, has_seen_run) = (self.job, self.has_seen_run.load(Ordering::Relaxed));
         let record = match job.request.locker.inspect_job(job.name.key()).await {
             Ok(record) => record,
-            Err(error) if error.is_retryable() || self.has_seen_run => {
+            Err(error) if error.is_retryable() || has_seen_run => {
                 return Break(Outcome::NotAcquired(error));
             }
             // The attempt will report a lasting error, or show that only reading is impossible.
@@ -62,18 +63,18 @@ impl<'a> Standby<'a> {
                 job.metrics.set_last_success(ticks::to_system_time(self.time));
                 return Break(Outcome::Done);
             }
-            Some((RunOutcome::ForceReleased, _)) if job.rerun_failed() => {
+            Some((RunOutcome::ForceReleased, true)) if job.rerun_failed() => {
                 return Break(Outcome::StandingBy(Blocker::ForcedRelease));
             }
             _ if job.rerun_failed() => {}
             Some((RunOutcome::Failed, false)) => return Break(Outcome::Done),
-            Some((RunOutcome::Running, _)) => self.has_seen_run = true,
+            Some((RunOutcome::Running, _)) => self.has_seen_run.store(true, Ordering::Relaxed),
             Some((RunOutcome::Expired | RunOutcome::ForceReleased, _)) => {
                 return gave_up(
                     "its run has crashed or was ended by force, and no success is recorded; check that run's log",
                 );
             }
-            None if self.has_seen_run => {
+            None if has_seen_run => {
                 return gave_up(
                     "the store has lost the record of a run that had begun, and without `rerun_failed` it is not \
                      repeated; check that run's log",

@@ -100,3 +100,24 @@ async fn a_plain_call_refuses_a_limit_and_jitter() {
         assert!(error.contains("require `on_schedule`"), "{error}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_process_learns_of_a_run_before_the_store_can_forget_it() {
+    let fixture = Fixture::new();
+    let slot = fixture.other().lock("slots").permits(1).await.expect("it is free");
+    fixture.spawn_lasting(SECOND, &due_now(), |locker| locker.lock("k").limit("slots", 1));
+    sleep(SECOND).await;
+    fixture
+        .other()
+        .lock("k")
+        .run_missed(due_now(), async |_| Ok::<_, ()>(()))
+        .await
+        .expect("it is free")
+        .ok();
+
+    sleep(TIMEOUT).await;
+    fixture.locker.reopen("k").await.expect("it responds");
+    drop(slot);
+    sleep(HOUR).await;
+    assert_eq!(fixture.runs(), 0);
+}

@@ -68,7 +68,7 @@ async fn a_press_just_before_the_time_does_not_replace_that_run() {
         });
         assert!(matches!(pressed.await, Ok(Ok(()))));
         fixture.until(|it| it.runs() == 1).await;
-        fixture.assert_silent();
+        assert_eq!([fixture.count(STILL_GOING), fixture.count("")], [1, 1]);
     }
 }
 
@@ -99,4 +99,28 @@ async fn a_run_whose_caller_leaves_keeps_its_permit_and_logs_its_failure() {
     sleep(HOUR).await;
     assert_eq!(fixture.last_run("k").await.outcome, RunOutcome::Failed);
     assert!(fixture.log.text().contains("after its caller had left template=\"k\" error=no disk"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_press_just_before_the_time_does_not_hide_the_crash_of_that_run() {
+    let fixture = Fixture::new();
+    let schedule = daily_at(start() + 10 * SECOND);
+    press(fixture.locker.lock("k"), &schedule, Ok(())).await.expect("it is free");
+    let crashing = fixture.locker.lock("k").renew(false).on_lost(crate::OnLost::Continue);
+    fixture.spawn(crashing, schedule.clone(), |_| pending());
+    sleep(2 * TIMEOUT).await;
+
+    let error = fixture.other().lock("k").once_per_schedule(schedule).await.expect_err("the window is used");
+    assert!(fixture.runs() == 1 && !error.is_done(), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_press_that_a_slow_store_delays_does_not_take_the_next_window() {
+    let fixture = Fixture::new();
+    let schedule = daily_at(start() + 65 * SECOND);
+    fixture.store.faults().times(Verb::Inspect, 1, Fault::LateAnswer(40 * SECOND));
+    press(fixture.locker.lock("k"), &schedule, Ok(())).await.expect("it is free");
+
+    fixture.spawn_lasting(SECOND, &schedule, |locker| locker.lock("k"));
+    fixture.until(|it| it.runs() == 1).await;
 }

@@ -254,7 +254,7 @@ async fn a_start_after_the_allowance_or_without_one_runs_nothing() {
 #[tokio::test(start_paused = true)]
 async fn an_error_a_panic_and_max_hold_each_use_one_of_three_runs() {
     let fixture = Fixture::new();
-    // Failed acquisitions use none.
+    // Failed acquisitions use none, and are logged once.
     fixture.store.faults().times(Verb::Acquire, 3, Fault::Refuse);
     let request = fixture.locker.lock("k").rerun_failed(true).wait(20 * SECOND).max_hold(SECOND);
     let job = fixture.spawn(request, due_now(), async |earlier| match earlier {
@@ -265,7 +265,7 @@ async fn an_error_a_panic_and_max_hold_each_use_one_of_three_runs() {
     fixture.until(|it| it.count(GAVE_UP) == 1).await;
     fixture.shut_down(job).await;
     let counts = [RETRYING, "the mail server is away", "panicked: a bad row", "max_hold", ""];
-    assert_eq!((fixture.runs(), counts.map(|text| fixture.count(text))), (3, [2, 1, 1, 1, 3]));
+    assert_eq!((fixture.runs(), counts.map(|text| fixture.count(text))), (3, [3, 1, 1, 1, 4]));
 }
 
 #[tokio::test(start_paused = true)]

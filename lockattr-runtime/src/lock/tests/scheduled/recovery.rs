@@ -154,7 +154,7 @@ async fn a_lease_that_outlasts_a_standby_names_the_option_to_change() {
             .expect("it is free");
         let standby = fixture.other().lock("k").rerun_failed(true).wait(5 * SECOND);
         let job = fixture.spawn(standby, schedule, async |_| Ok(()));
-        fixture.until(|it| it.count("stopped standing by") > 0).await;
+        fixture.until(|it| it.count("it is skipped") > 0).await;
         job.abort();
 
         let advice = ["increase `wait`", "shorten `expires`"].map(|text| fixture.count(text) > 0);

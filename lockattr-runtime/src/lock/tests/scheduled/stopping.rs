@@ -6,7 +6,7 @@ use super::*;
 async fn a_job_stops_at_once_and_in_silence_unless_it_is_running() {
     for state in ["idle", "delayed", "queued", "standing by", "granted", "backing off"] {
         let fixture = Fixture::new();
-        let request = fixture.locker.lock("k").rerun_failed(true).limit("slots", 1);
+        let request = fixture.locker.lock("k").rerun_failed(true).limit("slots", 1).wait(HOUR);
         let request = if state == "delayed" { request.jitter(10 * HOUR) } else { request };
         let schedule = daily_at(start() + if state == "idle" { HOUR } else { SECOND });
         let holder = match state {
@@ -24,9 +24,12 @@ async fn a_job_stops_at_once_and_in_silence_unless_it_is_running() {
         fixture.store.faults().heal();
         sleep(20 * SECOND).await;
 
-        // An idle job has caught up on the day before.
-        let failures = usize::from(matches!(state, "backing off" | "idle"));
-        assert_eq!((fixture.count(RETRYING), fixture.count("")), (failures, failures), "{state}");
+        let failures = usize::from(state == "backing off");
+        assert_eq!(
+            [RETRYING, "event WARN", "event ERROR"].map(|text| fixture.count(text)),
+            [failures, failures, 0],
+            "{state}"
+        );
         assert!(!is_key_held(&fixture.locker, "k").await, "{state}");
     }
 }
@@ -40,7 +43,7 @@ async fn a_grant_whose_body_has_not_begun_is_left_to_another_process() {
 
     fixture.spawn_lasting(SECOND, &due_now(), |locker| locker.lock("k"));
     fixture.until(|it| it.runs() == 1).await;
-    assert_eq!(fixture.count(""), 0);
+    assert_eq!([fixture.count("event INFO"), fixture.count("")], [1, 1]);
 }
 
 #[tokio::test(start_paused = true)]
