@@ -8,6 +8,8 @@ use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;
 
+use futures_util::future::join;
+
 use super::AcquireRequest;
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease};
@@ -38,7 +40,8 @@ impl Occasion {
 /// What a store knows about the restarts and failovers of its servers. Not part of the public API.
 #[doc(hidden)]
 pub trait ServerMonitor: fmt::Debug + Send + Sync {
-    /// What is left of the grace period on the server of `lease`, or `None` if that needs a check.
+    /// What is left of the grace period on the server of `lease`, or `None` if that needs a check. A store that
+    /// checks within the request itself returns zero before it.
     fn known_grace(&self, lease: &Lease, occasion: Occasion) -> Option<Duration>;
 
     /// Checks the servers of `leases`, and returns the longest rest of a grace period.
@@ -47,6 +50,12 @@ pub trait ServerMonitor: fmt::Debug + Send + Sync {
         leases: &'a [&'a Lease],
         occasion: Occasion,
     ) -> BoxFuture<'a, Result<Duration, StoreError>>;
+
+    /// A check that can run beside the request for `lease`, on the same connection, because the last one has merely aged.
+    /// It fails unless that connection's server may grant locks.
+    fn check_meanwhile<'a>(&'a self, _lease: &'a Lease) -> Option<BoxFuture<'a, Result<(), StoreError>>> {
+        None
+    }
 
     /// Finds out, without a write, whether checks can work under `prefix`. The store's next audit reports that.
     fn probe_prefix<'a>(&'a self, _prefix: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
@@ -79,12 +88,22 @@ pub(super) async fn gate(
     let is_open =
         |occasion| leases.iter().all(|lease| monitor.known_grace(lease, occasion) == Some(Duration::ZERO));
 
-    if !is_open(Occasion::BeforeRequest) {
+    let response = if is_open(Occasion::BeforeRequest) {
+        response.await?
+    } else if let Some(check) = monitor.check_meanwhile(&leases[0]) {
+        let (checked, response) = Box::pin(join(request.scope(check), response)).await;
+        let response = response?;
+        // Even a rejection may be from a former primary.
+        checked.map_err(|error| {
+            error.before_request().partial_if(matches!(response, Acquired::Granted { .. }))
+        })?;
+        response
+    } else {
         let checked =
             request.scope(Box::pin(fail_during_grace(monitor, leases, Occasion::BeforeRequest))).await;
         checked.map_err(StoreError::before_request)?;
-    }
-    let response = response.await?;
+        response.await?
+    };
     // The store may have reconnected since the check, or a pooler may have kept the request for another server.
     if matches!(response, Acquired::Granted { .. })
         && !is_open(Occasion::AfterGrant)

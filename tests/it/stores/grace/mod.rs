@@ -56,10 +56,38 @@ async fn impatient_locker(url: &str) -> Locker {
     locker
 }
 
-async fn assert_grace_once_check_is_old(locker: &Locker) {
+/// Makes one call of each kind, each as the first in over a second.
+async fn make_rare_calls(locker: &Locker) {
+    for request in [
+        locker.lock("rare"),
+        locker.lock_many(["rare:1", "rare:2"]),
+        locker.lock("rare:read").read(true),
+        locker.lock("rare:permit").permits(2),
+        locker.lock("rare:job").once_per(Duration::from_millis(1)),
+    ] {
+        sleep(Duration::from_millis(1100)).await;
+        request.run(async |_| ()).await.unwrap();
+    }
+}
+
+/// After a promotion behind open connections, each locker's next call carries its check, and must fail.
+async fn assert_rare_calls_meet_grace(url: &str, promote: impl AsyncFnOnce()) {
+    let mut lockers = Vec::new();
+    for _ in 0..4 {
+        lockers.push(impatient_locker(url).await);
+    }
+    promote().await;
     sleep(Duration::from_millis(1100)).await;
-    let error = locker.lock("second").acquire().await.unwrap_err().to_string();
-    assert!(error.contains("grace period"), "{error}");
+
+    for request in [
+        lockers[0].lock("late"),
+        lockers[1].lock_many(["late:1", "late:2"]),
+        lockers[2].lock("late:read").read(true),
+        lockers[3].lock("late:job").once_per(Duration::from_secs(86_400)),
+    ] {
+        let error = request.acquire().await.unwrap_err().to_string();
+        assert!(error.contains("grace period"), "{error}");
+    }
 }
 
 async fn audit_text(store: &impl Store) -> String {

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{
-    Holders, assert_grace, assert_grace_once_check_is_old, assert_no_grace, audit_text, connect,
-    impatient_locker, wait_until,
+    Holders, assert_grace, assert_no_grace, assert_rare_calls_meet_grace, audit_text, connect,
+    make_rare_calls, wait_until,
 };
 use crate::servers::mariadb::{MariaDb, is_mysql};
 use crate::servers::pair::Pair;
@@ -161,9 +161,25 @@ async fn a_holder_reads_only_the_marker() {
 #[tokio::test]
 async fn a_promotion_behind_an_open_connection_is_noticed() {
     let (pair, url) = start_pair().await;
-    let locker = impatient_locker(&url).await;
-    assert!(has_row(&pair.primary, "set global server_id = 7; select 1").await);
-    assert_grace_once_check_is_old(&locker).await;
+    let promote = async || assert!(has_row(&pair.primary, "set global server_id = 7; select 1").await);
+    assert_rare_calls_meet_grace(&url, promote).await;
+    assert!(!has_row(&pair.primary, "select 1 from lockattr_lock where lock_key like '%late%'").await);
+}
+
+#[tokio::test]
+async fn a_rare_call_carries_its_check() {
+    let (pair, url) = start_pair().await;
+    let locker = connect(&url).await;
+    locker.lock("first").run(async |_| ()).await.unwrap();
+    assert!(
+        has_row(&pair.primary, "set global log_output = 'TABLE', global general_log = 1; select 1").await
+    );
+
+    make_rare_calls(&locker).await;
+    // A holder's own check may come just before a call.
+    let guards =
+        "select 1 from mysql.general_log where argument like concat('%lockattr: ', 'guard%') limit 3, 1";
+    assert!(has_row(&pair.primary, guards).await);
 }
 
 #[tokio::test]

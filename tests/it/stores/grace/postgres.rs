@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 
 use super::relay::Relay;
 use super::{
-    Holders, assert_grace, assert_grace_once_check_is_old, assert_no_grace, audit_text, connect,
-    impatient_locker, wait_until, with_parameter,
+    Holders, assert_grace, assert_no_grace, assert_rare_calls_meet_grace, audit_text, connect,
+    impatient_locker, make_rare_calls, wait_until, with_parameter,
 };
 use crate::servers::pair::Pair;
 use crate::servers::postgres::{PgBouncer, Postgres};
@@ -228,9 +228,26 @@ async fn a_holder_reads_only_the_marker() {
 #[tokio::test]
 async fn a_promotion_behind_an_open_connection_is_noticed() {
     let pair = start_pair().await;
-    let locker = impatient_locker(&pair.primary.url()).await;
-    assert!(has_row(&pair.primary, &format!("{CHANGE_TIMELINE}; select")).await);
-    assert_grace_once_check_is_old(&locker).await;
+    let promote = async || assert!(has_row(&pair.primary, &format!("{CHANGE_TIMELINE}; select")).await);
+    assert_rare_calls_meet_grace(&pair.primary.url(), promote).await;
+    assert!(!has_row(&pair.primary, "select from lockattr_lock where lock_key like '%late%'").await);
+}
+
+#[tokio::test]
+async fn a_rare_call_carries_its_check() {
+    let pair = start_pair().await;
+    assert!(has_row(&pair.primary, "alter role postgres set log_statement = 'all'; select").await);
+    let locker = connect(&with_parameter(&pair.primary.url(), "lockattr_connections=1")).await;
+    // Enough for the connection to prepare its statements.
+    for _ in 0..20 {
+        locker.lock("first").run(async |_| ()).await.unwrap();
+    }
+
+    let before = ["lockattr: guard", "lockattr: marker"].map(|tag| count_in_log(&pair.primary, tag));
+    make_rare_calls(&locker).await;
+    // A holder's own check may come just before a call.
+    assert!(count_in_log(&pair.primary, "lockattr: guard") >= before[0] + 4);
+    assert_eq!(count_in_log(&pair.primary, "lockattr: marker"), before[1]);
 }
 
 #[tokio::test]

@@ -387,6 +387,20 @@ mod slow {
     }
 
     #[tokio::test]
+    async fn a_rare_call_is_not_granted_by_a_former_primary() {
+        let group = SentinelGroup::start(1).unwrap();
+        let rare = warm(&group.url()).await;
+        crate::stores::grace::make_rare_calls(&rare).await;
+
+        wait_until(async || send(&group.sentinels[0], &["SENTINEL", "FAILOVER", "locks"]).contains("OK"))
+            .await;
+        group.wait_for_promotion(0).unwrap();
+        let _holder = Locker::connect(&group.url()).await.unwrap().lock("late").await.unwrap();
+        tokio::time::sleep(Duration::from_millis(1100)).await;
+        assert!(rare.lock("late").await.unwrap_err().is_busy());
+    }
+
+    #[tokio::test]
     async fn a_primary_outlives_its_replica_and_most_sentinels() {
         let mut group = SentinelGroup::start(1).unwrap();
         let locker = warm(&group.url()).await;

@@ -29,6 +29,12 @@ pub(crate) trait MarkerQueries: Database {
     /// returns the same values but `step`, and no row if the marker is missing or does not match the server.
     fn matching_marker_sql(table: &TableName, has_several_hosts: bool) -> String;
 
+    /// A statement without rows, which fails unless the marker matches the server and still has this epoch and `since_ms`.
+    fn guard_sql(table: &TableName, has_several_hosts: bool, epoch: (i64, i64)) -> String;
+
+    /// Whether `error` is from [`guard_sql`](Self::guard_sql).
+    fn is_guard_failure(error: &dyn DatabaseError) -> bool;
+
     /// A query that returns a row if the server has a marker of `cluster` with an epoch above `epoch`. Only a backend whose
     /// URLs have several hosts needs it. Its marker's row also has the server's `cluster` and `server_epoch`, and
     /// `has_restarted` since the marker was written.

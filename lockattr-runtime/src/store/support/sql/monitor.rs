@@ -53,6 +53,8 @@ pub(super) struct Check {
     epoch: Option<(i64, i64)>,
     is_replicated: bool,
     is_unavailable: bool,
+    /// Whether a request with a guard has failed since, so that the next call needs a check of its own.
+    is_doubted: bool,
     /// The time since the epoch changed.
     age: Option<Duration>,
     grace_end: Moment,
@@ -179,10 +181,75 @@ impl<D: Dialect> SqlStore<D> {
             epoch: read_epoch::<D>(&rows),
             is_replicated: get("is_replicated") == Some(1),
             is_unavailable: rows.is_empty(),
+            is_doubted: false,
             age: time("age_ms"),
             grace_end: Moment::now() + left,
         });
         Ok(())
+    }
+
+    fn needs_no_full_check(&self, last: &Check) -> bool {
+        last.is_replicated
+            && last.generation == self.pool.generation()
+            && Moment::now().since(last.full_check_sent) < MAX_FULL_CHECK_AGE
+    }
+
+    /// The last check, if it is too old for an acquisition, but a guard in that request can confirm it.
+    fn check_to_confirm(&self) -> Option<Check> {
+        self.monitor.last.lock().filter(|last| last.is_replicated && !last.is_doubted).filter(|last| {
+            let now = Moment::now();
+            last.grace_end <= now && now.since(last.sent) >= last.max_age(Occasion::BeforeRequest)
+        })
+    }
+
+    /// Sends a request. An acquisition whose check has aged also gets a guard, which saves a rare call a round trip.
+    ///
+    /// Exclusion does not depend on the guard, since the gate accepts a grant only with a recent check.
+    pub(crate) async fn send_with_guard_if_due(
+        &self,
+        build_sql: impl Fn() -> Option<D::Request> + Send + Sync + 'static,
+        kind: QueryKind,
+    ) -> Result<Vec<D::Row>, QueryError> {
+        let check = matches!(Priority::current(), Priority::Acquisition(_)).then(|| self.check_to_confirm());
+        match check.flatten().and_then(|check| check.epoch) {
+            Some(epoch) => Box::pin(self.send_with_guard(Box::new(build_sql), kind, epoch)).await,
+            None => self.pool.send_query(Box::new(build_sql), kind).await,
+        }
+    }
+
+    async fn send_with_guard(
+        &self,
+        build_sql: Box<dyn Fn() -> Option<D::Request> + Send + Sync>,
+        kind: QueryKind,
+        epoch: (i64, i64),
+    ) -> Result<Vec<D::Row>, QueryError> {
+        let guard = D::guard_sql(&self.table, self.monitor.has_several_hosts, epoch);
+        let start = Arc::new(OnceLock::new());
+        let (pool, started) = (Arc::clone(&self.pool), Arc::clone(&start));
+        let build_sql = move || {
+            let request = D::with_guard(build_sql()?, &guard);
+            started.get_or_init(|| (Moment::now(), pool.generation()));
+            Some(request)
+        };
+        let result = self.pool.send_query(Box::new(build_sql), kind).await;
+
+        if let Some(last) = self.monitor.last.lock().as_mut().filter(|last| last.epoch == Some(epoch)) {
+            match (&result, start.get()) {
+                // After a login, only a full check counts.
+                (Ok(_), Some((sent, generation))) if *generation == last.generation => {
+                    last.sent = last.sent.max(*sent)
+                }
+                (Ok(_), _) => {}
+                (Err(_), _) => last.is_doubted = true,
+            }
+        }
+        match result {
+            // The call retries at once, and its check then finds the length of the grace period.
+            Err(failed) if failed.database_error().is_some_and(D::is_guard_failure) => {
+                Err(StoreError::grace(Duration::ZERO).into())
+            }
+            result => result,
+        }
     }
 
     /// Returns the marker's row and the time of the last full check, unless a change, a login or its age calls for another.
@@ -193,11 +260,7 @@ impl<D: Dialect> SqlStore<D> {
         &self,
         start: &Arc<OnceLock<(Moment, u64)>>,
     ) -> Result<Option<(Vec<D::Row>, Moment)>, QueryError> {
-        let is_usable = |last: &Check| {
-            last.is_replicated
-                && last.generation == self.pool.generation()
-                && Moment::now().since(last.full_check_sent) < MAX_FULL_CHECK_AGE
-        };
+        let is_usable = |last: &Check| self.needs_no_full_check(last);
         let Some(last) = self.monitor.last.lock().filter(is_usable) else { return Ok(None) };
         let query = D::matching_marker_sql(&self.table, self.monitor.has_several_hosts);
         let rows = self.send_check(query, start).await?;
@@ -255,7 +318,11 @@ impl<D: Dialect> SqlStore<D> {
 
 impl<D: Dialect> ServerMonitor for SqlStore<D> {
     fn known_grace(&self, _: &Lease, occasion: Occasion) -> Option<Duration> {
-        self.grace_if_checked(occasion)
+        let is_guarded = || {
+            occasion == Occasion::BeforeRequest
+                && self.check_to_confirm().is_some_and(|last| self.needs_no_full_check(&last))
+        };
+        self.grace_if_checked(occasion).or_else(|| is_guarded().then_some(Duration::ZERO))
     }
 
     fn check<'a>(&'a self, _: &'a [&'a Lease], occasion: Occasion) -> BoxFuture<'a, StoreResult<Duration>> {

@@ -13,6 +13,7 @@ use crate::store::support::sql::{MarkerQueries, MarkerRequest, TableName};
 
 /// `\x01server`.
 const KEY: &str = "x'01736572766572'";
+const SUBQUERY_HAS_SEVERAL_ROWS: u16 = 1242;
 const GRACE_US: u32 = 10_000_000;
 const VARIABLES: &str =
     "/*M! information_schema.global_variables */ /*!80000 performance_schema.global_variables */";
@@ -80,6 +81,21 @@ impl MarkerQueries for MySql {
             values_sql(),
             table.quoted()
         )
+    }
+
+    /// It raises "subquery returns more than 1 row", which MariaDB's `do` would ignore.
+    fn guard_sql(table: &TableName, _: bool, (epoch, since_ms): (i64, i64)) -> String {
+        format!(
+            "set /* lockattr: guard */ @lockattr_unused = (select 1 union all select 1 from dual where not exists \
+             (select 1 from {} where lock_key = {KEY} and pid = @@global.server_id and pid = {epoch} \
+             and {} div 1000 = {since_ms} and idle_since > {CLOCK}))",
+            table.quoted(),
+            unix_micros_sql("granted_at")
+        )
+    }
+
+    fn is_guard_failure(error: &dyn DatabaseError) -> bool {
+        error::error_number(error) == SUBQUERY_HAS_SEVERAL_ROWS
     }
 
     fn is_marker_unavailable(error: &dyn DatabaseError) -> bool {

@@ -61,6 +61,11 @@ impl SqlDriver for MySql {
         })
     }
 
+    /// The server skips the statements after one that fails.
+    fn with_guard(request: String, guard: &str) -> String {
+        format!("{}{guard}; {request}", queries::ROUTE_TO_PRIMARY)
+    }
+
     fn host_to_resolve(options: &MySqlConnectOptions) -> Option<&str> {
         options.get_socket().is_none().then(|| options.get_host())
     }

@@ -29,6 +29,18 @@ const VALUES: &str = "l.pid as epoch, l.ttl_us / 1000 as grace_ms, \
 /// The classes of errors from a missing function or privilege, a policy, a constraint or a trigger.
 const UNAVAILABLE_CODES: [&str; 9] = ["0A", "22", "23", "42", "44", "55000", "58", "P0", "XX"];
 
+const GUARD_FAILURE: &str = "lockattr: the server may have changed, so the request is repeated";
+
+fn from_matching_marker_sql(table: &TableName, has_several_hosts: bool) -> String {
+    // Reading the timeline fails on a standby.
+    format!(
+        "from {} l where l.lock_key = ({KEY_PREFIX} || {CLUSTER}) \
+         and case when not pg_is_in_recovery() then l.pid = {TIMELINE} end \
+         and (not {has_several_hosts} or l.host = {START})",
+        table.quoted()
+    )
+}
+
 impl MarkerQueries for Postgres {
     fn marker_sql(request: MarkerRequest, table: &TableName, has_several_hosts: bool) -> String {
         let (begin, table) = (begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT), table.quoted());
@@ -66,13 +78,24 @@ impl MarkerQueries for Postgres {
     }
 
     fn matching_marker_sql(table: &TableName, has_several_hosts: bool) -> String {
-        let (begin, table) = (begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT), table.quoted());
-        // Reading the timeline fails on a standby.
+        let begin = begin_with_lock_timeout_sql(ACQUIRE_LOCK_TIMEOUT);
         format!(
-            "{begin}select /* lockattr: epoch */ {VALUES} from {table} l where l.lock_key = ({KEY_PREFIX} || {CLUSTER}) \
-             and case when not pg_is_in_recovery() then l.pid = {TIMELINE} end \
-             and (not {has_several_hosts} or l.host = {START})"
+            "{begin}select /* lockattr: epoch */ {VALUES} {}",
+            from_matching_marker_sql(table, has_several_hosts)
         )
+    }
+
+    /// SQL can raise an error only in a function, so this makes an invalid cast.
+    fn guard_sql(table: &TableName, has_several_hosts: bool, (epoch, since_ms): (i64, i64)) -> String {
+        format!(
+            "select /* lockattr: guard */ where (case when exists (select from (select {VALUES} {}) m \
+             where epoch = {epoch} and since_ms = {since_ms} and is_replicated = 1) then '0' else '{GUARD_FAILURE}' end)::int = 1",
+            from_matching_marker_sql(table, has_several_hosts)
+        )
+    }
+
+    fn is_guard_failure(error: &dyn DatabaseError) -> bool {
+        error.message().contains(GUARD_FAILURE)
     }
 
     fn later_marker_sql(table: &TableName, cluster: i64, epoch: i64) -> Option<String> {

@@ -122,6 +122,18 @@ impl ServerMonitor for Monitor {
         })
     }
 
+    /// Only with Sentinel does a check age. The server is then the same process, but may no longer be the primary.
+    fn check_meanwhile<'a>(&'a self, lease: &'a Lease) -> Option<BoxFuture<'a, Result<(), StoreError>>> {
+        let connection = self.node.open_connection().filter(|_| self.cluster.is_none())?;
+        let id = marker::is_grace_over(&connection, prefix(lease)).then_some(connection.id)?;
+        Some(Box::pin(async move {
+            let left = self.check_server_of(lease, Occasion::BeforeRequest).await?;
+            // A check that has moved on to the new primary says nothing about the request's server.
+            let is_same = self.node.open_connection().is_some_and(|connection| connection.id == id);
+            if left.is_zero() && is_same { Ok(()) } else { Err(StoreError::grace(left)) }
+        }))
+    }
+
     fn probe_prefix<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<(), StoreError>> {
         Box::pin(async move {
             let number = if self.cluster.is_some() { "0" } else { "" };

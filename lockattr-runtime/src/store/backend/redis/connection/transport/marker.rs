@@ -81,6 +81,11 @@ pub(crate) fn known_grace(
     (!can_age || now.since(check.sent) < occasion.max_check_age()).then(|| now.until(check.grace_end))
 }
 
+/// Whether `connection` has had a check, however long ago, whose grace period has ended.
+pub(crate) fn is_grace_over(connection: &NodeConnection, prefix: &str) -> bool {
+    connection.checks.last.lock().get(prefix).is_some_and(|check| check.grace_end <= Moment::now())
+}
+
 pub(crate) fn time_since_change(connection: &NodeConnection, prefix: &str) -> Option<Duration> {
     let check = *connection.checks.last.lock().get(prefix)?;
     Some(check.age? + Moment::now().since(check.sent))
