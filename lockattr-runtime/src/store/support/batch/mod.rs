@@ -141,6 +141,8 @@ pub(crate) struct Batcher {
     pub(crate) held_keys: BypassedKeys,
     /// The shared keys whose steps are better combined.
     pub(crate) crowded_keys: BypassedKeys,
+    /// The shared keys whose steps a batch would probably skip or delay, while the store is not busy.
+    pub(crate) contended_keys: BypassedKeys,
     requests_in_progress: AtomicUsize,
     batching_threshold: AtomicUsize,
     /// Limits how many releases that a batch has skipped are sent individually at once. They may wait for pinned rows,
@@ -155,6 +157,7 @@ impl Batcher {
             queues: from_fn(|_| Arc::new(BatchQueue::new(connection_count))),
             held_keys: BypassedKeys::default(),
             crowded_keys: BypassedKeys::default(),
+            contended_keys: BypassedKeys::default(),
             requests_in_progress: AtomicUsize::new(0),
             batching_threshold: AtomicUsize::new(connection_count),
             skipped_release_permits: Semaphore::new(connection_count.div_ceil(2)),

@@ -121,7 +121,9 @@ impl BatchQueue {
             });
             let sending = tokio::spawn(Arc::clone(&batch).send_and_respond(store.clone()));
             let is_filled = timeout(MAX_WAIT_FOR_CONNECTION, batch.filled_signal.notified()).await.is_ok();
-            if is_filled && !self.has_full_batch(B::MAX_BATCH_SIZE) {
+            // Only these are batched to save a round trip, which waiting would lose again.
+            let overlaps = matches!(op, BatchOp::Join | BatchOp::Leave) && !store.batcher().is_busy();
+            if is_filled && !overlaps && !self.has_full_batch(B::MAX_BATCH_SIZE) {
                 timeout(MAX_WAIT_FOR_RESPONSE, sending).await.ok();
             }
         }

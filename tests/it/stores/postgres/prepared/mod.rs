@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use futures_util::future::try_join_all;
 use lockattr::Locker;
+use lockattr::lease::Mode;
 use lockattr::store::custom::{Acquired, Released, Renewed, Store as _};
 use lockattr::store::{PostgresOptions, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
@@ -61,6 +62,25 @@ async fn only_a_busy_connection_prepares_and_a_write_stays_one_request() {
     write(&store, 5).await.unwrap();
     let queries = proxy.take_queries();
     assert_eq!((queries.len(), count(&queries, "; execute "), count(&queries, "prepare")), (15, 15, 0));
+}
+
+#[tokio::test]
+async fn a_lone_reader_or_permit_takes_two_requests_if_they_are_prepared() {
+    let server = Server::start(&["fsync=off"]);
+    let proxy = Proxy::recording(&server).await;
+    let store = proxy.store().await;
+    warm_up(&store).await.unwrap();
+
+    for (key, mode) in [("read", Mode::Shared), ("permit", Mode::Permits(3.try_into().unwrap()))] {
+        proxy.take_queries();
+        for _ in 0..3 {
+            let mut share = lease(key);
+            share.mode = mode;
+            must_acquire(&store, &share).await;
+            assert_eq!(store.release_one(&share, None).await.unwrap(), Released::Released);
+        }
+        assert_eq!(proxy.take_queries().len(), 6, "{key}");
+    }
 }
 
 #[tokio::test]
