@@ -1,11 +1,16 @@
 //! Both versions together on shared keys, on several keys at once, and with `once_per`.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use lockattr::Locker;
+
+use crate::IS_WORKER_VAR;
 use crate::race::{Hold, race};
 use crate::servers::Failure;
-use crate::worker::{UNDER_LOAD, WINDOW};
+use crate::worker::{UNDER_LOAD, WINDOW, rate_limit};
 
 const SCENARIOS: [&str; 5] = ["several keys", "the second of them", "readers", "permits", "once a window"];
 const RACE_DURATION: Duration = Duration::from_secs(1);
@@ -35,6 +40,33 @@ pub(crate) fn check(store: &str, url: &str, workers: &[&Path]) -> Result<(), Fai
         }
         println!("{store:<9} mixed  {scenario}: {} holds, at most {together} at once", holds.len());
     }
+    Ok(())
+}
+
+/// The previous release neither exceeds nor damages a rate limit that has buckets.
+#[tokio::main(worker_threads = 1)]
+pub(crate) async fn check_buckets(store: &str, url: &str, old: &Path) -> Result<(), Failure> {
+    let (locker, key) = (Locker::connect(url).await?, "large rate limit");
+    let mut command = Command::new(old);
+    command.args([url, key, "outlast a merge"]).env(IS_WORKER_VAR, "");
+    let mut worker = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(worker.stdout.take().ok_or("no output")?).lines();
+    lines.next().ok_or("the worker has no permit")??;
+
+    for _ in 0..80 {
+        rate_limit(&locker, key).run(async |_| ()).await?;
+    }
+    drop(worker.stdin.take());
+    let mut admitted = 80 + lines.next().ok_or("the worker has failed")??.parse::<u32>()?;
+    worker.wait()?;
+
+    while admitted < 200 && rate_limit(&locker, key).run(async |_| ()).await.is_ok() {
+        admitted += 1;
+    }
+    if admitted != 100 {
+        return Err(format!("a rate limit of 100 has admitted {admitted} calls").into());
+    }
+    println!("{store:<9} mixed  a rate limit with buckets admitted exactly its count");
     Ok(())
 }
 

@@ -256,6 +256,7 @@ suite! {
         as_many_are_in_as_there_are_permits needs permits;
         a_place_is_free_when_its_lease_has_expired needs permits;
         a_minimum_hold_keeps_a_place needs permits;
+        a_large_rate_limit_admits_exactly_its_count needs permits;
         another_number_of_permits_is_refused needs permits;
         permits_are_never_exceeded needs permits;
     }

@@ -1,6 +1,7 @@
 //! Data that earlier releases stored still opens. Each dump in `tests/formats/dumps` is loaded into an empty store
 //! through its driver, and then used through the public API alone. `tests/formats/record.py` makes the dumps.
 
+mod buckets;
 mod history;
 mod load;
 mod markers;

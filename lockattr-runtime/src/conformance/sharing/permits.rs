@@ -1,9 +1,13 @@
 //! Semaphores: a key has at most as many holders as permits.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
+
+use futures_util::future::join_all;
 
 use super::{contend, reader};
 use crate::conformance::bench::{Bench, assert_busy, must_acquire, rival, state, take_over};
+use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
@@ -60,6 +64,38 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
     take_over(store, &rival(&brief)).await;
     let waited = Moment::now().since(sent);
     assert!(waited >= keep * 49 / 50, "free after {waited:?} of {keep:?}");
+}
+
+/// Enough holds for the built-in stores to merge them twice, from callers that race.
+pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<S: Store>(bench: &Bench<S>) {
+    const COUNT: u32 = 110;
+    let first = permits(&bench.lease("k"), COUNT);
+    let call_until_full = async || {
+        let (store, mut admitted) = (bench.new_handle().await, 0);
+        loop {
+            let lease = rival(&first);
+            match retry_lost_races(async || store.acquire_one(&lease).await).await {
+                Acquired::Granted { .. } => admitted += 1,
+                Acquired::Taken { .. } => return admitted,
+                other => panic!("{other:?}"),
+            }
+            retry_lost_races(async || store.release_one(&lease, Some(Duration::from_hours(1))).await).await;
+            assert!(admitted <= COUNT);
+        }
+    };
+
+    let admitted: u32 = join_all([(); 3].map(|()| call_until_full())).await.into_iter().sum();
+    assert_eq!(admitted, COUNT);
+    assert!(matches!(state(&*bench.store, &first.key).await, Some(RecordState::Kept { .. })));
+}
+
+async fn retry_lost_races<T>(request: impl AsyncFn() -> Result<T, StoreError>) -> T {
+    loop {
+        match request().await {
+            Err(error) if error.has_lost_races() => {}
+            result => return result.unwrap(),
+        }
+    }
 }
 
 /// Readers are refused. A store may refuse another count too, but if it admits that, it applies the caller's own.

@@ -2,6 +2,10 @@
 //!
 //! Invariant: encoding round-trips, and no other string decodes as a group. The stores that apply an `edit` read the first
 //! line, and each member's owner, expiry and TTL. PostgreSQL's batches also write whole lines.
+//!
+//! A bucket is the line of a minimum hold, whose process ID is its count, and whose label is `[lockattr: bucket of 500]`
+//! for a key with 500 permits. The first line then has a permit count of zero, as for readers. Releases before 0.3.0 would
+//! count a bucket as one permit, but so they refuse to join. They can still renew and release, and keep the buckets.
 
 use std::fmt::Write as _;
 use std::num::NonZeroU32;
@@ -17,6 +21,8 @@ use crate::time::Moment;
 const LABEL_PREFIX: &str = "lockattr group ";
 /// Written as the owner of a member that has released the key and is in a minimum hold.
 const NO_OWNER: &str = "-";
+/// Stored, so it cannot change. No user's label contains it.
+pub(crate) const BUCKET_LABEL: &str = "[lockattr: bucket of ";
 
 pub(super) fn is_group(label: &str) -> bool {
     label.starts_with(LABEL_PREFIX)
@@ -24,11 +30,15 @@ pub(super) fn is_group(label: &str) -> bool {
 
 /// The first line, without the former members.
 pub(super) fn encode_head(group: &Group) -> String {
-    let permits = match group.mode {
+    let permits = if group.has_buckets() { 0 } else { permit_count(group) };
+    format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.barred_until.as_nanos())
+}
+
+fn permit_count(group: &Group) -> u32 {
+    match group.mode {
         Mode::Permits(max) => max.get(),
         Mode::Exclusive | Mode::Shared => 0,
-    };
-    format!("{LABEL_PREFIX}{} {permits} {}", encode_owner(group.owner), group.barred_until.as_nanos())
+    }
 }
 
 pub(crate) fn encode(group: &Group) -> String {
@@ -37,12 +47,16 @@ pub(crate) fn encode(group: &Group) -> String {
     for former in &group.former_members {
         let _ = write!(text, " {}", encode_owner(*former));
     }
-    for Member { owner, token, expires, ttl, granted, holder } in &group.members {
+    for Member { owner, token, expires, ttl, granted, holder, bucket } in &group.members {
         let owner = owner.map_or_else(|| NO_OWNER.to_owned(), encode_owner);
         let expires = expires.as_nanos();
         let ttl = ttl.as_nanos();
         let granted = granted.as_nanos();
-        let _ = write!(text, "\n{owner} {token} {expires} {ttl} {granted} {}", encode_holder(holder));
+        let _ = write!(text, "\n{owner} {token} {expires} {ttl} {granted} ");
+        let _ = match bucket {
+            Some(count) => write!(text, "{count} \t{BUCKET_LABEL}{}]", permit_count(group)),
+            None => text.write_str(&encode_holder(holder)),
+        };
     }
     text
 }
@@ -61,14 +75,15 @@ pub(crate) fn decode(text: &str) -> Option<Group> {
     let mut lines = text.strip_prefix(LABEL_PREFIX)?.split('\n');
     let mut words = lines.next()?.split(' ');
     let owner = parse_owner(words.next()?)?;
-    let mode = NonZeroU32::new(words.next()?.parse().ok()?).map_or(Mode::Shared, Mode::Permits);
+    let mut mode = NonZeroU32::new(words.next()?.parse().ok()?).map_or(Mode::Shared, Mode::Permits);
     let barred_until = parse_moment(words.next()?)?;
     let former_members = words.map(parse_owner).collect::<Option<_>>()?;
-    let members = lines.map(decode_member).collect::<Option<_>>()?;
+    let members = lines.map(|line| decode_member(line, &mut mode)).collect::<Option<_>>()?;
     Some(Group { owner, mode, barred_until, members, former_members })
 }
 
-fn decode_member(line: &str) -> Option<Member> {
+/// A bucket also sets the group's `mode`.
+fn decode_member(line: &str, mode: &mut Mode) -> Option<Member> {
     let mut words = line.splitn(7, ' ');
     let owner = match words.next()? {
         NO_OWNER => None,
@@ -80,7 +95,16 @@ fn decode_member(line: &str) -> Option<Member> {
     let granted = parse_moment(words.next()?)?;
     let pid = words.next()?.parse().ok()?;
     let (host, label) = words.next()?.split_once('\t')?;
-    Some(Member { owner, token, expires, ttl, granted, holder: Arc::new(Holder::new(host, pid, label)) })
+
+    let permits = label.strip_prefix(BUCKET_LABEL).and_then(|rest| rest.strip_suffix(']')?.parse().ok());
+    let (holder, bucket) = match permits.zip(NonZeroU32::new(pid)).filter(|_| owner.is_none()) {
+        Some((permits, count)) => {
+            *mode = Mode::Permits(permits);
+            (Holder::default(), Some(count))
+        }
+        None => (Holder::new(host, pid, label), None),
+    };
+    Some(Member { owner, token, expires, ttl, granted, holder: Arc::new(holder), bucket })
 }
 
 pub(super) fn encode_owner(owner: Owner) -> String {
@@ -114,6 +138,7 @@ mod tests {
             ttl: Duration::from_secs(2),
             granted: at(7),
             holder: Arc::new(holder),
+            bucket: None,
         };
         let mut group = Group {
             owner: Owner::random(),
@@ -138,7 +163,7 @@ mod tests {
         let owner = Some(Owner::random());
         let expires = Moment::default();
         let granted = Moment::default();
-        let member = Member { owner, token: 1, expires, ttl: Duration::ZERO, granted, holder };
+        let member = Member { owner, token: 1, expires, ttl: Duration::ZERO, granted, holder, bucket: None };
         let mut group = Group {
             owner: Owner::random(),
             mode: Mode::Shared,
@@ -149,6 +174,17 @@ mod tests {
         let read = decode(&encode(&group));
         group.members[0].holder = Arc::new(Holder::new("a b", 1, "one two "));
         assert_eq!(read, Some(group));
+    }
+
+    /// This text is stored, so it must never change.
+    #[test]
+    fn buckets_have_their_stored_form() {
+        let text = "lockattr group 0f0e0d0c0b0a49088706050403020100 0 2\n\
+            - 1799375400000000 1799375460000000000 59000000000 1799375400000000000 470 \t[lockattr: bucket of 500]\n\
+            - 1799375401000000 1799375461000000000 60000000000 1799375401000000000 7 web1\tapi";
+        let group = decode(text).expect("it is a group");
+        assert_eq!((permit_count(&group), super::super::count_permits(&group.members)), (500, 471));
+        assert_eq!(encode(&group), text);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Tests each rule on a single record, with a manual clock.
 
+mod buckets;
 mod groups;
 mod outcomes;
 mod pauses;
