@@ -202,7 +202,7 @@ impl<'a> Progress<'a> {
                 self.log_error(&format!("it is skipped, because {holder} for an earlier run; {advice}"));
             }
             Outcome::StandingBy(Blocker::ThisRun(holder) | Blocker::OtherHolder(holder)) => {
-                self.log_error(holder)
+                self.log_error(holder);
             }
             Outcome::Raced(error) => log::stopped_standing_by(&job.name, time, error, self.is_capped),
             Outcome::NotAcquired(error) => log::gave_up(&job.name, time, error, None),

@@ -237,7 +237,7 @@ impl<D: Dialect> SqlStore<D> {
             match (&result, start.get()) {
                 // After a login, only a full check counts.
                 (Ok(_), Some((sent, generation))) if *generation == last.generation => {
-                    last.sent = last.sent.max(*sent)
+                    last.sent = last.sent.max(*sent);
                 }
                 (Ok(_), _) => {}
                 (Err(_), _) => last.is_doubted = true,

@@ -91,10 +91,10 @@ fn buckets_also_end_by_the_wall_clock() {
 #[test]
 fn an_edit_counts_the_buckets_and_fails_after_a_merge() {
     let before = with_holds(70, 71);
-    let (mut joined, joiner) = (before.clone(), permit(71));
-    expect_grant(&mut joined, &joiner, at(70));
-    let edit = Edit::between(&before, &joined, &[&joiner], at(70).now).unwrap();
-    assert_eq!(edit.limit as usize, joined.holder.label.lines().count() - 1, "it takes the last permit");
+    let (mut granted, joiner) = (before.clone(), permit(71));
+    expect_grant(&mut granted, &joiner, at(70));
+    let edit = Edit::between(&before, &granted, &[&joiner], at(70).now).unwrap();
+    assert_eq!(edit.limit as usize, granted.holder.label.lines().count() - 1, "it takes the last permit");
 
     let mut merged = before.clone();
     (70..110).for_each(|second| assert!(call(&mut merged, 500, at(second))));
