@@ -237,7 +237,7 @@ async fn a_promotion_behind_an_open_connection_is_noticed() {
 async fn a_rare_call_carries_its_check() {
     let pair = start_pair().await;
     assert!(has_row(&pair.primary, "alter role postgres set log_statement = 'all'; select").await);
-    let locker = connect(&with_parameter(&pair.primary.url(), "lockattr_connections=1")).await;
+    let locker = connect(&pair.primary.url()).await;
     // Enough for the connection to prepare its statements.
     for _ in 0..20 {
         locker.lock("first").run(async |_| ()).await.unwrap();

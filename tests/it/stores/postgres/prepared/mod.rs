@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use futures_util::future::try_join_all;
 use lockattr::Locker;
-use lockattr::lease::Mode;
 use lockattr::store::custom::{Acquired, Released, Renewed, Store as _};
 use lockattr::store::{PostgresOptions, PostgresStore, StoreError};
 use lockattr_runtime::store::StoreExt as _;
@@ -71,15 +70,17 @@ async fn a_lone_reader_or_permit_takes_two_requests_if_they_are_prepared() {
     let store = proxy.store().await;
     warm_up(&store).await.unwrap();
 
-    for (key, mode) in [("read", Mode::Shared), ("permit", Mode::Permits(3.try_into().unwrap()))] {
+    let locker = Locker::new(store);
+    locker.lock("first").run(async |_| ()).await.unwrap();
+
+    for request in [locker.lock("zzzz").read(true), locker.lock("zzzzz").permits(3)] {
         proxy.take_queries();
         for _ in 0..3 {
-            let mut share = lease(key);
-            share.mode = mode;
-            must_acquire(&store, &share).await;
-            assert_eq!(store.release_one(&share, None).await.unwrap(), Released::Released);
+            request.clone().run(async |_| ()).await.unwrap();
         }
-        assert_eq!(proxy.take_queries().len(), 6, "{key}");
+        // A batch has the key in hex, and a read has it as text.
+        let queries = proxy.take_queries();
+        assert_eq!((count(&queries, "7a7a7a7a"), count(&queries, "zzzz")), (6, 0), "{queries:#?}");
     }
 }
 
