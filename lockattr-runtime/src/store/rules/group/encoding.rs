@@ -5,7 +5,8 @@
 //!
 //! A bucket is the line of a minimum hold, whose process ID is its count, and whose label is `[lockattr: bucket of 500]`
 //! for a key with 500 permits. The first line then has a permit count of zero, as for readers. Releases before 0.3.0 would
-//! count a bucket as one permit, but so they refuse to join. They can still renew and release, and keep the buckets.
+//! count a bucket as one permit, but so they refuse to join. They can still renew and release, and keep every
+//! unexpired bucket.
 
 use std::fmt::Write as _;
 use std::num::NonZeroU32;

@@ -237,6 +237,7 @@ impl<D: Dialect> SqlStore<D> {
             match (&result, start.get()) {
                 // After a login, only a full check counts.
                 (Ok(_), Some((sent, generation))) if *generation == last.generation => {
+                    last.age = last.age.map(|age| age + sent.since(last.sent));
                     last.sent = last.sent.max(*sent);
                 }
                 (Ok(_), _) => {}
