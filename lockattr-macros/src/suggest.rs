@@ -20,6 +20,10 @@ const ADVICE_FOR_OTHER_LIBRARIES_OPTIONS: &[(&[&str], &str)] = &[
         "use `expires = 60` to set the lease duration (TTL)",
     ),
     (
+        &["lease"],
+        "use `expires = 60` to set the lease duration, or `held = lock` to access the lock in the body",
+    ),
+    (
         &[
             "wait_time", "wait_timeout", "wait_for", "max_wait", "acquire_timeout", "blocking_timeout",
             "deadline",

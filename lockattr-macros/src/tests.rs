@@ -11,7 +11,7 @@ const ARGUMENTS: &[&str] = &[
     r#"keys = ["a:{id}", id.name, format!("{id}")], on_busy = value(Ok(id)), on_lost = continue"#,
     "keys = ids.iter().map(|id| id + 1), on_busy = skip, on_error = panic, release = detached",
     r#"key = "a", held = held, on_error = map(|e| id + e), once_per = "15m", mode = read, reentrant"#,
-    "key = { let a = 1; a }, lease = lease, locker = self.locks, crate = a::b, renew = false",
+    "key = { let a = 1; a }, held = lease, locker = self.locks, crate = a::b, renew = false",
     r#"key = concat!("a", "b"), min_hold = 1, max_hold = ttl() * 2, on_error = return"#,
     r#"key = "a", once_per = "@daily", time_zone = "UTC", rerun_failed, catch_up, on_busy = skip_done"#,
 ];
@@ -29,7 +29,7 @@ const ITEMS: &[&str] = &[
 
 /// Tokens that may be inserted anywhere.
 const TOKEN_SAMPLES: &[&str] = &[
-    "key", "keys", "expires", "wait", "renew", "on_busy", "crate", "lease", "value", "skip", "id", "self",
+    "key", "keys", "expires", "wait", "renew", "on_busy", "crate", "held", "value", "skip", "id", "self",
     "Self", "_", "r#type", "=", "==", ",", ";", ":", "::", "->", ".", "..", "&", "*", "!", "#", "<", ">",
     "-", "|", "?", "'a", "5", "0x1F", "1.5", "1_0u64", "5ms", "99999999999999999999", "true", "'c'",
     "b\"x\"", "\"\"", "\"a:{id}\"", "\"{\"", "\"}}{a}{b}%{c:?}\"", "\"{0.1.x:é^+#08.3e}\"", "\"{ r#x!s }\"",

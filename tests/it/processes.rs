@@ -54,7 +54,7 @@ async fn killing_the_holder_in_the_quickstart_example_loses_no_update() {
 }
 
 /// The body of the stopped process. It sleeps at await points, and writes once if it ever gets there.
-#[distributed_lock(key = "register", expires = EXPIRES, lease = lease)]
+#[distributed_lock(key = "register", expires = EXPIRES, held = lease)]
 async fn write_late(directory: &Path) -> Result<(), LockError> {
     let token = lease.token().get();
     write_file(directory, "token", &token.to_string());

@@ -109,25 +109,25 @@ pub(crate) async fn perform(context: &CallContext, call: &Call) -> Result<(), Lo
     }
 }
 
-#[distributed_lock(key = "{key}", expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
+#[distributed_lock(key = "{key}", expires = context.ttl, wait = call.wait, locker = context.locker, held = lease)]
 async fn lock_one(context: &CallContext, key: &str, call: &Call) -> Result<(), LockError> {
     critical_section(context, &lease, call).await
 }
 
-#[distributed_lock(keys = keys, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease)]
+#[distributed_lock(keys = keys, expires = context.ttl, wait = call.wait, locker = context.locker, held = lease)]
 async fn lock_several(context: &CallContext, keys: &[String], call: &Call) -> Result<(), LockError> {
     critical_section(context, &lease, call).await
 }
 
 #[distributed_lock(
-    keys = keys, mode = read, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
+    keys = keys, mode = read, expires = context.ttl, wait = call.wait, locker = context.locker, held = lease
 )]
 async fn lock_for_reading(context: &CallContext, keys: &[String], call: &Call) -> Result<(), LockError> {
     critical_section(context, &lease, call).await
 }
 
 #[distributed_lock(
-    keys = keys, permits = permits, expires = context.ttl, wait = call.wait, locker = context.locker, lease = lease
+    keys = keys, permits = permits, expires = context.ttl, wait = call.wait, locker = context.locker, held = lease
 )]
 async fn lock_with_permits(
     context: &CallContext,

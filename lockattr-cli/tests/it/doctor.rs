@@ -73,7 +73,7 @@ fn the_location_names_the_default_database_and_a_list_of_hosts() {
     {
         let output = User::with_url(&url).lockattr("doctor --json").output().unwrap();
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert!(report["place"].as_str().unwrap().contains(&format!("{host}/{database}")), "{report}");
+        assert!(report["location"].as_str().unwrap().contains(&format!("{host}/{database}")), "{report}");
     }
 }
 

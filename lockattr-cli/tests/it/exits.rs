@@ -121,10 +121,8 @@ fn a_mistyped_option_is_never_run_as_the_command() {
 #[test]
 fn option_names_of_other_tools_work_or_get_a_suggestion() {
     let user = User::new();
-    assert_code(user.lockattr("run -k k --timeout 1 --ttl 30 -- echo ran"), 0, "ran");
-    for words in ["unlock report", "release report"] {
-        assert_code(user.lockattr(words), 64, "`lockattr break`");
-    }
+    assert_code(user.lockattr("run -k k --timeout 1 -- echo ran"), 0, "ran");
+    assert_code(user.lockattr("release report"), 64, "`lockattr break`");
 }
 
 #[test]

@@ -15,39 +15,12 @@ fn every_subcommand_that_uses_a_store_needs_a_url() {
     ] {
         let (code, text) = code_and_output(user.lockattr(line).env_remove("LOCKATTR_URL"));
         assert!(code == 64 && text.contains("no store is set; add --url"), "{line}: {text}");
-        assert!(!text.contains("0.1.16"), "{line}: {text}");
         assert_eq!(user.call(line, 64), text, "an empty URL");
     }
     assert_eq!(fs::read_dir(user.file("")).unwrap().count(), 0);
 
     for line in ["completions bash", "man", "--help"] {
         assert_eq!(code_and_output(user.lockattr(line).env_remove("LOCKATTR_URL")).0, 0, "{line}");
-    }
-}
-
-#[test]
-fn the_former_default_file_is_named_and_its_tickets_are_released() {
-    let user = User::with_url("");
-    for (variable, state) in [("XDG_STATE_HOME", "50% #1"), ("HOME", "50% #1/.local/state")] {
-        let directory = user.file(state).join("lockattr");
-        fs::create_dir_all(&directory).unwrap();
-        let mut acquire = user.lockattr("acquire -k deploy --expires 10m --url sqlite:locks.db");
-        let (_, ticket) = code_and_output(acquire.current_dir(directory));
-
-        let call = |line: &str| {
-            let mut command = user.lockattr(line);
-            command
-                .env("LOCKATTR_TICKET", ticket.trim())
-                .env_remove("LOCKATTR_URL")
-                .env_remove("XDG_STATE_HOME");
-            code_and_output(command.env(variable, user.file("50% #1")))
-        };
-        let (code, text) = call("renew");
-        assert_eq!(code, 64, "{text}");
-
-        let url = text.split_whitespace().last().unwrap();
-        assert_eq!(call(&format!("renew --url {url}")).0, 0, "{text}");
-        assert_eq!(call("release"), (0, String::new()));
     }
 }
 

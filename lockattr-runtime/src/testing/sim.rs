@@ -232,7 +232,7 @@ impl Environment for SimMachine {
 
     fn generate_owner(&self) -> Owner {
         let bytes = Uuid::from_u64_pair(self.chance(), self.chance()).into_bytes();
-        Owner::tagged(uuid::Builder::from_random_bytes(bytes).into_uuid())
+        Owner::from_uuid(uuid::Builder::from_random_bytes(bytes).into_uuid())
     }
 
     fn is_forked(&self) -> bool {

@@ -54,7 +54,7 @@ fn on_error_map_converts_the_lock_error() {
 
 #[test]
 fn the_question_mark_operator_uses_the_functions_own_error_type() {
-    #[distributed_lock(key = "errors-mark", lease = lease, on_error = map(status))]
+    #[distributed_lock(key = "errors-mark", held = lease, on_error = map(status))]
     async fn go(text: &str) -> Answer<u8> {
         lease.check().map_err(status)?;
         let number = text.parse().map_err(|_| Status::Teapot)?;

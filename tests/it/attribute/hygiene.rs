@@ -84,7 +84,7 @@ mod shadowed_prelude {
 
 #[no_implicit_prelude]
 mod no_prelude {
-    #[::lockattr::distributed_lock(key = "hygiene-bare:{id}", expires = "2s", wait = 1, lease = lease)]
+    #[::lockattr::distributed_lock(key = "hygiene-bare:{id}", expires = "2s", wait = 1, held = lease)]
     pub(super) async fn one(id: ::core::primitive::u8) -> ::core::result::Result<u64, ::lockattr::LockError> {
         let _ = id;
         ::core::result::Result::Ok(lease.token().get())

@@ -88,7 +88,7 @@ methods!(Made, self, id: u8);
 
 macro_rules! options {
     ($locker:expr, $name:ident, $lease:ident, $path:path, $busy:expr) => {
-        #[distributed_lock(key = $name, locker = $locker, lease = $lease, on_busy = value($busy), crate = $path)]
+        #[distributed_lock(key = $name, locker = $locker, held = $lease, on_busy = value($busy), crate = $path)]
         async fn options($name: String) -> Result<u64, LockError> {
             Ok($lease.token().get())
         }

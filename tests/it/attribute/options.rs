@@ -145,8 +145,8 @@ fn once_per_runs_one_call_per_window() {
 }
 
 #[test]
-fn the_lease_and_held_options_bind_a_variable_in_the_body() {
-    #[distributed_lock(key = "options-lease:{id}", lease = lease)]
+fn the_held_option_binds_a_variable_in_the_body() {
+    #[distributed_lock(key = "options-lease:{id}", held = lease)]
     async fn go(id: u8) -> Result<u64, LockError> {
         lease.check()?;
         let token = lease.token();

@@ -139,7 +139,7 @@ impl Pay for P {
     }
 
     #[deny(unused_variables)]
-    #[distributed_lock(key = "other-options:{id}", expires = self.id, lease = lease, on_busy = value(Ok(u64::from(self.id))))]
+    #[distributed_lock(key = "other-options:{id}", expires = self.id, held = lease, on_busy = value(Ok(u64::from(self.id))))]
     async fn all_options(&self, id: u8) -> Result<u64, LockError> {
         let _ = self.all_options(0).await?;
         Ok(lease.token().get())

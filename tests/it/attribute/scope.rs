@@ -22,7 +22,7 @@ fn called_code_sees_the_innermost_lock() {
         assert_eq!(tokio::spawn(async { seen() }).await.unwrap(), None);
         Ok(())
     }
-    #[distributed_lock(key = "scope-inner:{id}", lease = lease)]
+    #[distributed_lock(key = "scope-inner:{id}", held = lease)]
     async fn inner(id: u8) -> Result<(), LockError> {
         assert_eq!(seen().as_deref(), Some("scope-inner:2"));
         assert_eq!(current().map(|held| held.token()), Some(lease.token()));
@@ -74,7 +74,7 @@ fn assert_locked_checks_the_key() {
 
 #[test]
 fn a_reentrant_call_reuses_the_enclosing_lock() {
-    #[distributed_lock(key = "scope-again:{id}", reentrant, lease = lease)]
+    #[distributed_lock(key = "scope-again:{id}", reentrant, held = lease)]
     async fn countdown(id: u8, left: u8, tokens: &mut Vec<u64>) -> Result<(), LockError> {
         tokens.push(lease.token().get());
         if left > 0 {
@@ -126,7 +126,7 @@ fn a_self_deadlock_error_names_both_call_sites() {
 
 #[test]
 fn a_lost_lock_is_not_held() {
-    #[distributed_lock(key = "scope-lost:{id}", expires = "600ms", on_lost = continue, lease = lease)]
+    #[distributed_lock(key = "scope-lost:{id}", expires = "600ms", on_lost = continue, held = lease)]
     async fn brief(id: u8) -> Result<(), LockError> {
         assert_locked!("scope-lost:{id}");
         locker().force_release(&key!("scope-lost:{id}"), lease.token()).await?;

@@ -11,7 +11,7 @@ struct Service {
 }
 
 impl Service {
-    #[distributed_lock(key = "{self.id}:{name}:{0}:{self.gen}", expires = "2s", wait = 1, lease = lease)]
+    #[distributed_lock(key = "{self.id}:{name}:{0}:{self.gen}", expires = "2s", wait = 1, held = lease)]
     async fn method(&self, name: &str, mut n: usize) -> Result<usize, LockError> {
         lease.check()?;
         n += self.list.lock().unwrap().len();

@@ -15,7 +15,7 @@ mod block_on;
 use block_on::block_on;
 use lockattr::{LockError, distributed_lock};
 
-#[distributed_lock(key = "forbid:{id}", lease = lease)]
+#[distributed_lock(key = "forbid:{id}", held = lease)]
 async fn go(id: u8, mut n: u8, _spare: u8) -> Result<u8, LockError> {
     lease.check()?;
     n += id;

@@ -85,7 +85,7 @@ impl Thing {
     /// Every option from an expression, and the lease.
     #[distributed_lock(
         key = format!("f:{}", self.id), expires = self.id, wait = Duration::ZERO, locker = locker,
-        min_hold = 1_u8, max_hold = "1h", lease = lease
+        min_hold = 1_u8, max_hold = "1h", held = lease
     )]
     pub async fn expressions(&self, locker: &lockattr::Locker) -> Result<&str, LockError> {
         if lease.is_held() { Ok(&self.name) } else { Ok("") }

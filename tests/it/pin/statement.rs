@@ -56,7 +56,7 @@ async fn executing_pin_statement_pins_like_the_pin_method() {
 
 #[tokio::test]
 async fn a_slow_commit_after_the_statement_is_waited_for() {
-    #[lockattr::distributed_lock(key = "k", locker = locker, expires = 2, lease = held)]
+    #[lockattr::distributed_lock(key = "k", locker = locker, expires = 2, held = held)]
     async fn pay(locker: &Locker, pool: &Pool, pins: bool) -> Result<bool, LockError> {
         let mut transaction = pool.begin().await.unwrap();
         write("attribute", &mut transaction).await;
