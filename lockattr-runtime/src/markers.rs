@@ -15,7 +15,7 @@ pub const PERMITS_TARGET: &str = "lockattr_runtime::observe::permits";
 pub const TAKEOVER_TARGET: &str = "lockattr_runtime::observe::takeover";
 /// The target of the warning about an unusable takeover directory.
 pub const TAKEOVER_DIRECTORY_TARGET: &str = "lockattr_runtime::observe::takeover::directory";
-/// The target of the warning about a grace period. Its field `left_ms` is how long that still lasts.
+/// The target of the warning about a grace period.
 pub const GRACE_TARGET: &str = "lockattr_runtime::grace";
 
 /// The name of the event for a grant after an expiry. Its field `before` is the holder whose lease has expired.
@@ -25,13 +25,6 @@ pub const GRANT_AFTER_EXPIRY_EVENT: &str = "grant after expiry";
 pub const OVERLOADED: &str = "the store is overloaded";
 /// It begins the error of a failed name lookup.
 pub const DNS_ERROR: &str = "DNS error";
-
-/// In advice about a certificate, a store may replace this with its own parameters.
-pub const CERT_AND_KEY: &str = "`cert=` and `key=`";
-/// In such advice, a store may replace this with the scheme that it needs.
-pub const IN_THE_URL: &str = "in the URL";
-/// It ends such advice, unless the store reads renewed files.
-pub const AND_RESTART: &str = ", and restart this process";
 
 /// Why a call waits for the end of a grace period.
 pub const GRACE_MESSAGE: &str = "the server is new, or has restarted or failed over, so it grants no locks during a grace \

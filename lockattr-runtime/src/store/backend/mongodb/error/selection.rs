@@ -2,7 +2,6 @@
 
 use super::{AuthFailure, PossibleElectionError, TOO_MANY_ITERATIONS};
 use crate::error::StoreError;
-use crate::markers::CERT_AND_KEY;
 use crate::store::support::tls;
 
 /// Converts the driver's error for finding no writable server. `message` is the driver's, and describes the state of
@@ -75,14 +74,17 @@ fn unreachable_message(message: &str) -> String {
         return "the MongoDB server rejected the TLS handshake; on Atlas, add this host to the IP access list".to_owned();
     }
 
+    let advice =
+        tls::CertificateAdvice { cert_and_key: "`tlsCertificateKeyFile=`", ..tls::CertificateAdvice::USUAL };
+    let certificate_error = tls::explain_with(advice, message);
     let why = if mentions("Connection refused") || mentions("ConnectionRefused") {
         "connection refused"
     } else if mentions("failed to lookup address") || mentions("Name or service") {
         "a host name cannot be resolved by DNS"
     } else if mentions(" wire version ") {
         "the server is too old or too new for the driver, which needs MongoDB 4.4 or later"
-    } else if let Some(why) = tls::explain_certificate_error(message) {
-        &why.replace(CERT_AND_KEY, "`tlsCertificateKeyFile=`")
+    } else if let Some(why) = &certificate_error {
+        why
     } else if mentions("tls handshake eof") {
         "the server closed the connection during the TLS handshake; check that this is its TLS port"
     } else if mentions("wire protocol") {
