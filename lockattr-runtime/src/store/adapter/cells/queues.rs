@@ -16,12 +16,13 @@ use crate::rt::caller::Caller;
 use crate::rt::env::Env;
 use crate::rt::future::wait_for_either;
 use crate::rt::sync::Mutex;
+use crate::store::contract::timeouts::{MIN_ATTEMPT_TIMEOUT, max_attempt_timeout};
 use crate::store::dispatch::overloaded_error;
 use crate::time::Moment;
 
 const MIN_CONCURRENCY: usize = 32;
-/// Half of an attempt's shortest timeout.
-const MAX_ACQUISITION_QUEUE_TIME: Duration = Duration::from_millis(500);
+const MAX_ACQUISITION_QUEUE_TIME: Duration =
+    MIN_ATTEMPT_TIMEOUT.checked_div(2).expect("the divisor is not zero");
 
 /// Releases have their own queue, so that they never wait behind acquisitions. Renewals are never queued here.
 pub(super) struct RequestQueues {
@@ -106,8 +107,7 @@ impl RequestQueue {
         if self.env.is_forked() {
             return operation.await;
         }
-        // A quarter of an attempt's timeout.
-        let target = (ttl / 24).clamp(Duration::from_millis(250), Duration::from_millis(1250));
+        let target = max_attempt_timeout(ttl) / 4;
         let budget = LatencyBudget { target, keys: keys.try_into().unwrap_or(u32::MAX) };
         let mut slot = self.wait_for_slot(budget).await?;
         let start =

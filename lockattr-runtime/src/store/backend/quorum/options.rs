@@ -9,6 +9,7 @@ use super::round::{DynStore, RoundTimeouts};
 use crate::error::{LockError, setup_error};
 use crate::rt::env::SystemEnv;
 use crate::store::contract::erased::erase;
+use crate::store::contract::timeouts::max_attempt_timeout;
 use crate::store::contract::{Feature, Store, TtlRange};
 
 const MIN_NODES: usize = 3;
@@ -134,7 +135,7 @@ pub(super) fn common_ttl_range(nodes: &[DynStore]) -> TtlRange {
 /// The timeouts for a request about a lease of `ttl`. `wanted` is the user's `node_timeout`, if one is set.
 pub(super) fn round_timeouts(wanted: Option<Duration>, ttl: Duration) -> RoundTimeouts {
     let usual = (ttl / 20).min(Duration::from_millis(50));
-    let attempt = (ttl / 6).clamp(Duration::from_secs(1), Duration::from_secs(5));
+    let attempt = max_attempt_timeout(ttl);
     // `attempt` is the locker's timeout for one acquisition. It must cover two rounds of requests (acquire, then write
     // the token back), and preferably a third that releases the grants after a failure.
     match wanted {

@@ -16,11 +16,12 @@ use kube_client::{Config, client::Body};
 use self::client::{Client, ClientCache};
 use super::error::{ClusterAndUserDescriptions, server_not_ready_error, status_error};
 use crate::error::StoreError;
+use crate::store::contract::timeouts::MAX_REQUEST_TIMEOUT;
 use crate::store::dispatch::{self, Dispatcher, SlotLimits};
 use crate::store::rules::server_clock::ServerClock;
 
-/// How long to wait for a response. Longer than the locker's own five-second timeout.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long to wait for a response.
+const RESPONSE_TIMEOUT: Duration = MAX_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(3));
 /// The limits on concurrent requests. They are low because each request in flight needs its own connection, and an API
 /// server gains nothing from more of them.
 const CONCURRENCY_LIMITS: SlotLimits = SlotLimits { releases: 32, others: 32, ..SlotLimits::MULTIPLEXED };

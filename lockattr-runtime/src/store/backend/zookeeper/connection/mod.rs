@@ -23,6 +23,7 @@ use super::error::{is_outcome_unknown, request_error};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
+use crate::store::contract::timeouts::MAX_REQUEST_TIMEOUT;
 use crate::store::dispatch;
 use crate::store::support::dns;
 use crate::time::Moment;
@@ -35,8 +36,8 @@ const DEFAULT_MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The timeout for finding a reachable server and opening a session on it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a response. It exceeds the locker's own request timeout of five seconds.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout for a response.
+const RESPONSE_TIMEOUT: Duration = MAX_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(3));
 /// How long a request waits for a disconnected session while the driver switches to another server.
 const RECONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 /// How many times an idempotent request is attempted if its connection keeps breaking.

@@ -15,12 +15,12 @@ use crate::lease::Lease;
 use crate::rt::caller::{Caller, fail_if_abandoned};
 use crate::store::backend::redis::queries::Script;
 use crate::store::backend::redis::{codec, error};
+use crate::store::contract::timeouts::MIN_ATTEMPT_TIMEOUT;
 use crate::time::Moment;
 
 /// The maximum time from sending a write until the replicas acknowledge it. `WAIT` blocks the connection's other
-/// requests meanwhile. It is below one second, the locker's shortest attempt timeout, so that the locker gets the error
-/// about the replicas instead of timing out.
-const REPLICA_ACK_TIMEOUT: Duration = Duration::from_millis(800);
+/// requests meanwhile. The locker must get the error about the replicas instead of timing out.
+const REPLICA_ACK_TIMEOUT: Duration = MIN_ATTEMPT_TIMEOUT.saturating_sub(Duration::from_millis(200));
 
 /// Appends a script's keys and arguments to the command. As a generic, it would compile the whole path for each script.
 pub(crate) type Fill<'a> = &'a (dyn Fn(&mut Cmd, &Node) + Sync);
