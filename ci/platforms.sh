@@ -45,7 +45,8 @@ use_cross_toolchain() {
     # It is older than the workspace requires, and has what was stabilized since as unstable features.
     cargo() { command cargo "$1" --ignore-rust-version "${@:2}"; }
     export RUSTC_WORKSPACE_WRAPPER=$toolchain/with-features
-    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(result_option_map_or_default)"\n' >"$RUSTC_WORKSPACE_WRAPPER"
+    local features=drop_guard,int_format_into,never_type,result_option_map_or_default,trim_prefix_suffix
+    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(%s)"\n' "$features" >"$RUSTC_WORKSPACE_WRAPPER"
     chmod +x "$RUSTC_WORKSPACE_WRAPPER"
 }
 

@@ -71,7 +71,7 @@ pub(crate) fn to_stored_form(key: &str) -> Cow<'_, str> {
 
 /// The longest prefix of `text` that fits in `bytes`.
 pub(crate) fn truncate(text: &str, bytes: usize) -> &str {
-    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    &text[..text.floor_char_boundary(bytes)]
 }
 
 /// Whether `key` looks like the stored form of a long key.

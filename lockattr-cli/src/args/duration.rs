@@ -14,7 +14,7 @@ pub(super) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
 /// The library has the same limit, but checks it only after connecting.
 pub(super) fn parse_pause(text: &str) -> Result<Duration, String> {
     Some(parse_positive_duration(text)?)
-        .filter(|time| *time <= Duration::from_secs(366 * 24 * 3600))
+        .filter(|time| *time <= Duration::from_hours(366 * 24))
         .ok_or_else(|| "a pause can last at most 366 days".to_owned())
 }
 

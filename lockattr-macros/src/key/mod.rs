@@ -227,8 +227,8 @@ fn check_format_spec(inside: &str, spec: &str, purpose: Purpose) -> Result<(), S
     } else if first.is_some_and(|c| "<^>".contains(c)) {
         rest = &spec[1..];
     }
-    rest = rest.strip_prefix(['+', '-']).unwrap_or(rest);
-    rest = rest.strip_prefix('#').unwrap_or(rest);
+    rest = rest.trim_prefix(['+', '-']);
+    rest = rest.trim_prefix('#');
 
     let digits = |text: &str| text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let mut numbers = vec![&rest[..digits(rest)]];

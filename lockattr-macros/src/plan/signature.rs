@@ -86,7 +86,7 @@ fn may_be_in_transaction(ty: &Type, item: &AnnotatedFn) -> bool {
 fn is_connection(ty: &Type) -> bool {
     let text = without_whitespace(ty);
     let prefix = text.rsplit(':').next().and_then(|name| name.strip_suffix("Connection")).unwrap_or_default();
-    CONNECTION_PREFIXES.contains(&prefix.strip_prefix("Async").unwrap_or(prefix))
+    CONNECTION_PREFIXES.contains(&prefix.trim_prefix("Async"))
 }
 
 fn is_executor(bound: &TypeParamBound) -> bool {

@@ -65,7 +65,7 @@ impl OperationLog {
         for lease in leases {
             let next = state.owners.len() + 1;
             let owner = *state.owners.entry(lease.owner).or_insert(next);
-            let key = lease.key.strip_prefix(&state.prefix).unwrap_or(&lease.key);
+            let key = lease.key.trim_prefix(&state.prefix);
             // Writing to a string cannot fail.
             let _ =
                 write!(request, " {key:?} by owner {owner} for {:?}{}", lease.ttl, describe_options(lease));

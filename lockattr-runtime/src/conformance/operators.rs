@@ -58,7 +58,7 @@ pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(bench: &Benc
             store.list(ListRequest::new(&bench.prefix, after, limit).with_recent_runs(within)).await.unwrap();
         page.into_iter().map(|record| record.key).collect::<Vec<_>>()
     };
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let [freed, mut failed, held] = ["a", "b", "c"].map(|name| bench.lease(name));
     if store.supports(Feature::RerunFailed) {
         // A failed run gives its window back, which must not make it look old.

@@ -32,7 +32,7 @@ pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(be
 
         // Neither a repeated release nor a pause changes it.
         store.release_one(&release, None).await.unwrap();
-        store.pause(&run.key, Duration::from_secs(3600)).await.unwrap();
+        store.pause(&run.key, Duration::from_hours(1)).await.unwrap();
         store.pause(&run.key, Duration::ZERO).await.unwrap();
         assert_outcome(store, &run.key, outcome).await;
         assert_busy(store, &scheduled(rival(&run))).await;

@@ -12,8 +12,8 @@ use crate::lease::{
 use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 use crate::{LockError, Locker};
 
-const HOUR: Duration = Duration::from_secs(3600);
-const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
+const HOUR: Duration = Duration::from_hours(1);
+const YEAR: Duration = Duration::from_hours(366 * 24);
 
 /// A locker on another handle, if the store can pause. If not, checks that the locker reports `Unsupported`.
 async fn locker_if_supported<S: Store>(bench: &Bench<S>) -> Option<Locker> {

@@ -9,7 +9,7 @@ use super::bench::{Bench, assert_busy, eventually, is_held, must_acquire, rival,
 use crate::lease::{Lease, RecordState, Renewed};
 use crate::store::{Store, StoreExt as _};
 
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const DAY: Duration = Duration::from_hours(24);
 const KEYS: usize = 2_000;
 const TASKS: usize = 8;
 

@@ -94,7 +94,7 @@ pub(super) async fn the_next_window_has_another_grant<S: Store>(bench: &Bench<S>
 }
 
 pub(super) async fn an_offset_moves_the_windows_or_is_refused<S: Store>(bench: &Bench<S>) {
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
     let store = &*bench.store;
     if !store.supports(Feature::WindowOffset) {
         let request =

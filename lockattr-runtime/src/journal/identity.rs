@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, FlockOperation, StatxFlags};
+use rustix::fs::{AtFlags, StatxFlags};
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
@@ -57,7 +57,7 @@ pub(super) fn read_header(file: &File) -> Option<Header> {
 
 /// Returns `true` if no process has `file` as its journal. The lock lasts until `file` is closed.
 pub(super) fn try_lock_shared(file: &File) -> bool {
-    rustix::fs::flock(file, FlockOperation::NonBlockingLockShared).is_ok()
+    file.try_lock_shared().is_ok()
 }
 
 /// Reads the leases of a file on which [`try_lock_shared`] has succeeded.

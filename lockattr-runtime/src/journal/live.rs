@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use std::{io, mem, process};
 
-use rustix::fs::FlockOperation;
-
 use super::directory::{self, Directory, Subdirectory};
 use super::format::{self, FREE_SLOT, MAX_SLOTS};
 use super::identity::{self, Identity};
@@ -211,7 +209,7 @@ fn lock_and_write_header(
     identity: &Identity,
 ) -> io::Result<File> {
     let locked_file = subdirectory.open_file(name)?;
-    rustix::fs::flock(&locked_file, FlockOperation::NonBlockingLockExclusive)?;
+    locked_file.try_lock()?;
     // Some file systems grant every lock. There, a live process would look dead.
     if identity::try_lock_shared(file) {
         return Err(io::Error::new(

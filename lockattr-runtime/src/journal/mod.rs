@@ -9,27 +9,24 @@
 //! - The header names the boot and the inode, so a copy, which nobody has locked, proves nothing.
 //! - Readers take a shared lock, so they do not make a file look alive to each other.
 
-#[cfg(target_os = "linux")]
-mod directory;
-#[cfg(target_os = "linux")]
-mod format;
-#[cfg(all(target_os = "linux", feature = "_fuzzing"))]
-pub(crate) mod fuzzing;
-#[cfg(target_os = "linux")]
-mod identity;
-#[cfg(target_os = "linux")]
-mod live;
-#[cfg(target_os = "linux")]
-mod scan;
-#[cfg(target_os = "linux")]
-mod sweep;
-#[cfg(test)]
-#[cfg(target_os = "linux")]
-mod tests;
-#[cfg(not(target_os = "linux"))]
-mod unsupported;
+cfg_select! {
+    target_os = "linux" => {
+        mod directory;
+        mod format;
+        #[cfg(feature = "_fuzzing")]
+        pub(crate) mod fuzzing;
+        mod identity;
+        mod live;
+        mod scan;
+        mod sweep;
+        #[cfg(test)]
+        mod tests;
 
-#[cfg(not(target_os = "linux"))]
-pub(crate) use self::unsupported::{DeadJournal, Journal};
-#[cfg(target_os = "linux")]
-pub(crate) use self::{live::Journal, scan::DeadJournal};
+        pub(crate) use self::{live::Journal, scan::DeadJournal};
+    }
+    _ => {
+        mod unsupported;
+
+        pub(crate) use self::unsupported::{DeadJournal, Journal};
+    }
+}

@@ -13,7 +13,7 @@ use super::directory::Directory;
 use super::identity::{self, Identity};
 use crate::lease::random_uuid;
 
-pub(super) const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+pub(super) const RETENTION: Duration = Duration::from_hours(24);
 /// The most subdirectories, and the most files, that one sweep opens.
 pub(super) const MAX_ENTRIES: usize = 64;
 

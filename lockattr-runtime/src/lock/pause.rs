@@ -8,7 +8,7 @@ use crate::error::{LockError, Locked, PAUSE_FEATURE_NAME, Step};
 use crate::lease::Paused;
 use crate::store::contract::{AdminAction, Administered};
 
-const MAX_PAUSE: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_PAUSE: Duration = Duration::from_hours(366 * 24);
 
 impl Locker {
     /// Keeps every process from acquiring the key of a [`once_per`](crate::LockBuilder::once_per) job for `time`.
@@ -27,7 +27,7 @@ impl Locker {
     /// # use lockattr::{Locker, LockError, lease::Paused, store::MemoryStore};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
     /// # let locker = Locker::new(MemoryStore::new());
-    /// let day = Duration::from_secs(24 * 3600);
+    /// let day = Duration::from_hours(24);
     /// locker.lock("billing").once_per(day).acquire().await?.release().await?;
     ///
     /// assert_eq!(locker.pause("billing", 7 * day).await?, Paused::Changed);

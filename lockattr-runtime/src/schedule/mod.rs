@@ -235,7 +235,7 @@ impl Schedule {
         let window_start = missed - self.window_at(previous)?.since_start;
 
         // Schedulers disagree on the times that a clock change skips or repeats, so none of those is missed.
-        let hour = Duration::from_secs(3600);
+        let hour = Duration::from_hours(1);
         let is_regular = self.0.zone.to_offset(previous - hour) == self.0.zone.to_offset(previous + hour);
         (is_regular && since < window_start).then_some(missed)
     }

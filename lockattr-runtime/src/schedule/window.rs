@@ -14,9 +14,9 @@ use super::{Schedule, Times};
 
 /// How early a run may start and still count for a scheduled time.
 pub(super) const MAX_EARLY_START: Duration = Duration::from_secs(30);
-pub(super) const MAX_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+pub(super) const MAX_WINDOW: Duration = Duration::from_hours(366 * 24);
 /// The longest allowed time between two runs: a leap year, plus two hours for daylight saving changes.
-const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_secs(2 * 3600));
+const MAX_GAP_BETWEEN_RUNS: Duration = MAX_WINDOW.saturating_add(Duration::from_hours(2));
 /// Stores round the end of a window by up to this much.
 pub(crate) const WINDOW_END_TOLERANCE: Duration = Duration::from_millis(2);
 /// Weekdays and leap years repeat after this many years.

@@ -13,8 +13,8 @@ use crate::diag::Errors;
 use crate::value::{self, OptionValue};
 
 const MIN_TTL: Duration = Duration::from_millis(100);
-const MAX_TTL_OR_MIN_HOLD: Duration = Duration::from_secs(24 * 3600);
-const MAX_ONCE_PER_WINDOW: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_TTL_OR_MIN_HOLD: Duration = Duration::from_hours(24);
+const MAX_ONCE_PER_WINDOW: Duration = Duration::from_hours(366 * 24);
 
 pub(super) fn parse(args: &Args, keys: &[KeySource], errors: &mut Errors) -> Settings {
     let mut settings = schedule::parse_schedule_options(args, errors);

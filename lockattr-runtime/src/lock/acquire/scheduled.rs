@@ -16,7 +16,7 @@ use crate::time::Moment;
 /// A call that starts later than this after its scheduled time was probably meant for another time.
 const MAX_START_DELAY: Duration = Duration::from_secs(15 * 60);
 /// A token that is further from the time than this is not a time: a custom store may count its grants.
-const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_secs(30 * 24 * 3600);
+const MAX_PLAUSIBLE_SKEW: Duration = Duration::from_hours(30 * 24);
 /// How long the response to a grant can take. The token is that much older than it looks.
 const MAX_GRANT_LATENCY: Duration = Duration::from_secs(5);
 

@@ -17,7 +17,7 @@ use crate::store::rules::record_data::RecordData;
 use crate::time::Moment;
 
 /// Longer than any run of the model, so queue entries never expire.
-const QUEUE_ENTRY_TTL: Duration = Duration::from_secs(3600);
+const QUEUE_ENTRY_TTL: Duration = Duration::from_hours(1);
 /// Some stores under-report a lease's remaining time by this much.
 const ROUNDING_ERROR: Duration = Duration::from_millis(1);
 

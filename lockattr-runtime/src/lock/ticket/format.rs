@@ -97,7 +97,7 @@ fn decode(payload: &str) -> Option<Ticket> {
     let (prefix, key) = std::str::from_utf8(fields).ok()?.split_once('\n')?;
     let is_stored_key =
         key::validate(key).is_ok() && (key::is_hashed_form(key) || key::to_stored_form(key) == key);
-    let is_valid_ttl = (Duration::from_millis(100)..=Duration::from_secs(24 * 3600)).contains(&ttl);
+    let is_valid_ttl = (Duration::from_millis(100)..=Duration::from_hours(24)).contains(&ttl);
 
     (is_stored_key && is_valid_ttl).then(|| Ticket {
         prefix: prefix.into(),

@@ -23,6 +23,6 @@ impl TtlRange {
 impl Default for TtlRange {
     /// 100 milliseconds to 24 hours, which is also the most that the core allows.
     fn default() -> Self {
-        Self::new(Duration::from_millis(100), Duration::from_secs(24 * 60 * 60))
+        Self::new(Duration::from_millis(100), Duration::from_hours(24))
     }
 }

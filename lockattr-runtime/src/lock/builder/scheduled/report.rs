@@ -1,6 +1,5 @@
 //! Counts each run of a job once, and warns of a run that hangs or is cut short.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use crate::rt::future::run_until_interrupted;
 use crate::schedule::Calendar;
 use crate::ticks;
 
-const OVERRUN_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+const OVERRUN_WARNING_INTERVAL: Duration = Duration::from_hours(1);
 
 /// The report of one call. It outlives the body, so that it can tell a dropped job from a panic or a lost lock.
 pub(super) struct RunReport<'a> {
@@ -60,7 +59,7 @@ impl<'a> RunReport<'a> {
     }
 
     /// Logs the warnings that come due during the run.
-    async fn watch(&self) -> Infallible {
+    async fn watch(&self) -> ! {
         let Ok(never) =
             run_until_interrupted(pin!(self.warn_if_grace_ends()), pin!(self.warn_of_overruns())).await;
         never
@@ -86,7 +85,7 @@ impl<'a> RunReport<'a> {
     }
 
     /// A process usually exits right after its shutdown, long before the run loses its lock.
-    async fn warn_if_grace_ends(&self) -> Infallible {
+    async fn warn_if_grace_ends(&self) -> ! {
         let mut grace_ended = self.job.request.locker.inner.grace_ended.subscribe();
         drop(grace_ended.wait_for(|has_ended| *has_ended).await);
         log::print_failure(&self.job.name, self.time, "the run has outlasted the shutdown's grace period");
@@ -97,7 +96,7 @@ impl<'a> RunReport<'a> {
         pending().await
     }
 
-    async fn warn_of_overruns(&self) -> Infallible {
+    async fn warn_of_overruns(&self) -> ! {
         if self.job.request.options.max_hold.is_some() {
             pending::<()>().await;
         }

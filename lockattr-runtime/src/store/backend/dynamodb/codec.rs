@@ -20,7 +20,7 @@ const MAX_NAME_BYTES: usize = 255;
 const DATE_RESOLUTION: Duration = Duration::from_secs(1);
 /// How far the clocks of two servers may differ, as the guarantees state.
 const SERVER_SKEW: Duration = Duration::from_secs(1);
-const RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const RETENTION: Duration = Duration::from_hours(7 * 24);
 
 /// A response's `Date`, and this machine's clocks before its request was sent.
 #[derive(Clone, Copy, Debug)]

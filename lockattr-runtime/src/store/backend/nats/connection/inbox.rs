@@ -4,6 +4,7 @@
 //! responses. A subscription per request would exceed an account's `max_subscriptions` under load.
 
 use std::collections::HashMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use async_nats::client::PublishError;
@@ -46,9 +47,9 @@ impl Inbox {
         let reply = format!("{}.{}", self.prefix, random_uuid().simple());
         let (sender, response) = oneshot::channel();
         self.pending.lock().insert(reply.clone(), sender);
-        let reply = RemoveOnDrop(&self.pending, reply);
+        let reply = DropGuard::new(reply, |reply| _ = self.pending.lock().remove(&reply));
 
-        client.publish_with_reply_and_headers(subject, reply.1.clone(), headers, body.into()).await?;
+        client.publish_with_reply_and_headers(subject, String::clone(&reply), headers, body.into()).await?;
         Ok(response.await.expect("only a delivery removes the sender while the request lasts"))
     }
 }
@@ -64,13 +65,5 @@ async fn deliver(mut responses: Subscriber, pending: Pending) {
         if let Some(sender) = pending.lock().remove(response.subject.as_str()) {
             sender.send(response).ok();
         }
-    }
-}
-
-struct RemoveOnDrop<'a>(&'a Pending, String);
-
-impl Drop for RemoveOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.lock().remove(&self.1);
     }
 }

@@ -33,7 +33,7 @@ pub(super) const TLS_PREFIX: &str = "tcp+tls://";
 /// The minimum session timeout of a server with default settings: twice its `tickTime` of two seconds.
 const DEFAULT_MIN_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// A longer session timeout than any server allows. A server lowers it to its own maximum, which reveals that maximum.
-const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_SESSION_TIMEOUT: Duration = Duration::from_hours(24);
 /// The timeout for finding a reachable server and opening a session on it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a response.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the futures of requests use no timer and no runtime, so that any executor may poll them.
 
+use core::fmt::NumBuffer;
 use std::fmt;
 use std::io;
 use std::pin::{Pin, pin};
@@ -160,8 +161,8 @@ impl NodeConnection {
         companions: &mut Companions,
         command: &(dyn Fn(&str, &str) -> Cmd + Sync),
     ) -> Result<Value, RedisError> {
-        let mut digits = itoa::Buffer::new();
-        let id = digits.format(self.next_request_id.fetch_add(1, Ordering::Relaxed)).as_bytes();
+        let mut digits = NumBuffer::new();
+        let id = self.next_request_id.fetch_add(1, Ordering::Relaxed).format_into(&mut digits).as_bytes();
         let command = |name, script| {
             let mut command = command(name, script);
             command.arg(id);
