@@ -16,9 +16,9 @@ use crate::rt::caller::Caller;
 use crate::rt::env::Env;
 use crate::rt::future::wait_for_either;
 use crate::rt::sync::Mutex;
-use crate::store::contract::timeouts::{MIN_ATTEMPT_TIMEOUT, max_attempt_timeout};
 use crate::store::dispatch::overloaded_error;
 use crate::time::Moment;
+use crate::timeouts::{MIN_ATTEMPT_TIMEOUT, max_attempt_timeout};
 
 const MIN_CONCURRENCY: usize = 32;
 const MAX_ACQUISITION_QUEUE_TIME: Duration =

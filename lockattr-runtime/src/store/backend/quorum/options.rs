@@ -9,8 +9,8 @@ use super::round::{DynStore, RoundTimeouts};
 use crate::error::{LockError, setup_error};
 use crate::rt::env::SystemEnv;
 use crate::store::contract::erased::erase;
-use crate::store::contract::timeouts::max_attempt_timeout;
 use crate::store::contract::{Feature, Store, TtlRange};
+use crate::timeouts::max_attempt_timeout;
 
 const MIN_NODES: usize = 3;
 

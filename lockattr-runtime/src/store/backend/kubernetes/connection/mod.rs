@@ -16,9 +16,9 @@ use kube_client::{Config, client::Body};
 use self::client::{Client, ClientCache};
 use super::error::{ClusterAndUserDescriptions, server_not_ready_error, status_error};
 use crate::error::StoreError;
-use crate::store::contract::timeouts::MAX_REQUEST_TIMEOUT;
 use crate::store::dispatch::{self, Dispatcher, SlotLimits};
 use crate::store::rules::server_clock::ServerClock;
+use crate::timeouts::MAX_REQUEST_TIMEOUT;
 
 /// How long to wait for a response.
 const RESPONSE_TIMEOUT: Duration = MAX_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(3));

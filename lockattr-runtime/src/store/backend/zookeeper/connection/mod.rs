@@ -23,10 +23,10 @@ use super::error::{is_outcome_unknown, request_error};
 use crate::error::StoreError;
 use crate::rt::sync::Mutex;
 use crate::store::contract::TtlRange;
-use crate::store::contract::timeouts::MAX_REQUEST_TIMEOUT;
 use crate::store::dispatch;
 use crate::store::support::dns;
 use crate::time::Moment;
+use crate::timeouts::MAX_REQUEST_TIMEOUT;
 
 /// The driver's prefix for a host that uses TLS.
 pub(super) const TLS_PREFIX: &str = "tcp+tls://";

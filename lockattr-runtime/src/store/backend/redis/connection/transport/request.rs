@@ -15,8 +15,8 @@ use crate::lease::Lease;
 use crate::rt::caller::{Caller, fail_if_abandoned};
 use crate::store::backend::redis::queries::Script;
 use crate::store::backend::redis::{codec, error};
-use crate::store::contract::timeouts::MIN_ATTEMPT_TIMEOUT;
 use crate::time::Moment;
+use crate::timeouts::MIN_ATTEMPT_TIMEOUT;
 
 /// The maximum time from sending a write until the replicas acknowledge it. `WAIT` blocks the connection's other
 /// requests meanwhile. The locker must get the error about the replicas instead of timing out.
