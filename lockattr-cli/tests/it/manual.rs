@@ -59,7 +59,7 @@ const COMMANDS: &[Row] = &[
     (
         "lockattr doctor --json",
         0,
-        "store:string place:string connect_ms:number round_trip_ms:number lock_ms:number level:string findings:array",
+        "store:string connect_ms:number round_trip_ms:number lock_ms:number level:string findings:array",
     ),
     #[cfg(feature = "postgres")]
     ("lockattr --url postgres://127.0.0.1:1/app migrate --print", 0, ""),
