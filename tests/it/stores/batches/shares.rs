@@ -199,8 +199,12 @@ async fn batches_follow_the_same_rules_on_random_histories() {
     let server = Server::start(&["fsync=off"]);
     let pool = server.pool().await;
     let connect = async |table: &str| {
-        let url =
-            format!("{}&lockattr_migrate=true&lockattr_notify=true&lockattr_table={table}", server.url());
+        // An idle store sends batches too if it prepares them.
+        let prepares = table == "busy";
+        let url = format!(
+            "{}&lockattr_migrate=true&lockattr_notify=true&lockattr_table={table}&lockattr_prepare={prepares}",
+            server.url()
+        );
         PostgresStore::connect(&url).await.unwrap()
     };
     let idle = connect("idle").await;

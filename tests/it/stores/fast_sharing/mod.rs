@@ -259,13 +259,16 @@ async fn postgres() {
         "postgres://postgres@{}/postgres?sslmode=disable",
         gate.start(server.0.endpoint.address()).await
     );
-    let delayed = PostgresStore::connect(&url).await.unwrap();
+    // A store that prepares sends most steps as batches, not as edits.
+    let delayed = PostgresStore::connect(&format!("{url}&lockattr_prepare=false")).await.unwrap();
+    let batching = PostgresStore::connect(&url).await.unwrap();
     let direct = PostgresStore::connect(&server.url()).await.unwrap();
     let clients = Clients { gate: &gate, delayed: &delayed, direct: &direct };
     Box::pin(clients.check_conditions()).await;
     clients.check_combined_edits().await;
     for seed in 0..SEEDS {
         compare_with_memory(&gate, &delayed, &direct, seed).await;
+        compare_with_memory(&gate, &batching, &direct, SEEDS + seed).await;
     }
     assert_no_conflicts(&gate, &delayed, &direct, 1).await;
 
