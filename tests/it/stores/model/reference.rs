@@ -70,7 +70,9 @@ impl ModelRecord {
         let delay = if is_held { request.lock_delay } else { 0 };
         let left = (self.expires_at.unwrap_or(0) + delay).saturating_sub(now);
         let window = window_end(request, EPOCH + self.granted_at)
-            .filter(|end| *end == window_end(request, wall).unwrap());
+            .filter(|end| *end == window_end(request, wall).unwrap())
+            // A grant without a window uses none, unless the key has never had one.
+            .filter(|end| self.window_end == 0 || self.window_end > end - request.window.unwrap().0);
         let remaining = if left > 0 { left } else { window.map_or(0, |end| end - wall) };
         let holder = match &self.group {
             Some(group) => group.any_holder(),
