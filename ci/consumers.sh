@@ -56,7 +56,7 @@ for name in "$@"; do (
     fi
     # The applications select the drivers; `absent` must not appear in the build.
     case $name in
-        minimal) pinned='[a-z0-9_-]+' absent='aws-lc-rs v' ;;
+        minimal) pinned='[a-z0-9_-]+' absent='ring v' ;;
         bson2) pinned='mongodb|tokio' absent='bson v3' ;;
         aws-lc) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='ring v|libsqlite3-sys .*bundled' ;;
         both-providers) pinned='etcd-client|sqlx|tonic|zookeeper-client' absent='libsqlite3-sys .*bundled' ;;

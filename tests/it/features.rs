@@ -5,29 +5,29 @@ use std::process::Command;
 
 /// Each feature, with the crates that it pulls in. None of these is a dependency by default.
 const FEATURES: &[(&str, &[&str])] = &[
-    ("dynamodb", &["object-store", "reqwest", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("dynamodb", &["object-store", "reqwest", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros"]),
     ("etcd", &["etcd-client", "tonic", "prost", "tokio-macros"]),
-    ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "ring", "tokio-rustls"]),
+    ("etcd-tls", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "aws-lc-rs", "tokio-rustls"]),
     ("etcd-tls-no-provider", &["etcd-client", "tonic", "prost", "tokio-macros", "rustls", "tokio-rustls"]),
-    ("kubernetes", &["kube-client", "k8s-openapi", "rustls", "ring", "tokio-rustls"]),
+    ("kubernetes", &["kube-client", "k8s-openapi", "rustls", "aws-lc-rs", "tokio-rustls"]),
     ("kubernetes-core", &["kube-client", "k8s-openapi", "rustls", "tokio-rustls"]),
-    ("mongodb", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
-    ("mongodb-bson2", &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("mongodb", &["mongodb", "bson", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros"]),
+    ("mongodb-bson2", &["mongodb", "bson", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros"]),
     ("mongodb-core", &["mongodb", "tokio-macros"]),
     (
         "mongodb-srv",
-        &["mongodb", "bson", "rustls", "ring", "tokio-rustls", "tokio-macros", "hickory-resolver"],
+        &["mongodb", "bson", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros", "hickory-resolver"],
     ),
     ("mysql", &["sqlx", "sqlx-mysql"]),
-    ("mysql-tls", &["sqlx", "sqlx-mysql", "rustls", "ring"]),
-    ("nats", &["async-nats", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("mysql-tls", &["sqlx", "sqlx-mysql", "rustls", "aws-lc-rs"]),
+    ("nats", &["async-nats", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros"]),
     ("nats-no-provider", &["async-nats", "rustls", "tokio-rustls", "tokio-macros"]),
     ("postgres", &["sqlx", "sqlx-postgres"]),
-    ("postgres-tls", &["sqlx", "sqlx-postgres", "rustls", "ring"]),
+    ("postgres-tls", &["sqlx", "sqlx-postgres", "rustls", "aws-lc-rs"]),
     ("redis", &["redis"]),
-    ("redis-tls", &["redis", "rustls", "ring", "tokio-rustls"]),
+    ("redis-tls", &["redis", "rustls", "aws-lc-rs", "tokio-rustls"]),
     ("redis-tls-no-provider", &["redis", "rustls", "tokio-rustls"]),
-    ("s3", &["object-store", "reqwest", "rustls", "ring", "tokio-rustls", "tokio-macros"]),
+    ("s3", &["object-store", "reqwest", "rustls", "aws-lc-rs", "tokio-rustls", "tokio-macros"]),
     ("sqlite", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("sqlite-system", &["sqlx", "sqlx-sqlite", "libsqlite3-sys"]),
     ("zookeeper", &["zookeeper-client", "async-io"]),
@@ -73,6 +73,8 @@ fn without_features_there_is_no_driver() {
 fn a_feature_brings_its_own_driver_and_no_other() {
     for &(feature, own) in FEATURES {
         let crates = linked_crates(&[feature]);
+        // With two crypto providers, an application's own TLS code can panic.
+        assert!(!crates.contains("ring"), "ring with {feature} alone");
         for &(other, drivers) in FEATURES {
             for driver in drivers {
                 let expected = own.contains(driver);

@@ -239,7 +239,7 @@ async fn a_private_endpoint_needs_its_ca() {
     let identity = authority.issue(&["127.0.0.1"]);
     let chain = vec![CertificateDer::from_pem_file(&identity.cert).unwrap()];
     #[allow(deprecated, reason = "the store's feature enables only this provider")]
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     let config = ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -39,7 +39,7 @@ impl BalancedChannelBuilder for UnverifiedTlsChannelBuilder {
 
 fn signature_verification_algorithms() -> WebPkiSupportedAlgorithms {
     #[cfg(feature = "etcd-tls")]
-    let provider = crate::store::support::tls::default_provider_or_ring();
+    let provider = crate::store::support::tls::default_provider();
     #[cfg(not(feature = "etcd-tls"))]
     #[allow(deprecated, reason = "nothing else selects the provider from rustls's features")]
     let provider = Arc::clone(rustls::ClientConfig::builder().crypto_provider());

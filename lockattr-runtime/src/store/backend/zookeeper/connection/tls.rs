@@ -1,7 +1,6 @@
 //! Applies a URL's TLS settings, if the application has enabled the driver's `tls` feature.
 //!
-//! lockattr has no Cargo feature that enables it, because the driver's TLS forces aws-lc-rs into the build. `cfg`
-//! cannot test another crate's features, so this module relies on name resolution: if the driver has `TlsOptions` and
+//! lockattr has no Cargo feature that enables it. `cfg` cannot test another crate's features, so this module relies on name resolution: if the driver has `TlsOptions` and
 //! `with_tls`, they take precedence over the stubs in `fallback`.
 
 use zookeeper_client::Connector;
