@@ -239,6 +239,10 @@ impl Environment for SimMachine {
         false
     }
 
+    fn is_simulated(&self) -> bool {
+        true
+    }
+
     fn check_blocking_allowed(&self) -> Result<(), &'static str> {
         Err("a simulated locker cannot block; use its async methods")
     }
@@ -285,7 +289,7 @@ impl Locker {
 }
 
 impl<C: Cells> CellStore<C> {
-    /// Creates a store on a simulated machine, whose clock times its leases and its queue of operations.
+    /// Creates a store on a simulated machine, whose clock times its leases. Its operations run on the caller's runtime.
     // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(feature = "testing")]
     #[must_use]

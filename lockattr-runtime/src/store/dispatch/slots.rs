@@ -6,18 +6,22 @@
 //! Invariant: an operation that has waited twice as long as the last cancelled one is never overtaken.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::adaptive::{Adaptation, Sample};
 use crate::rt::sync::Mutex;
 
 pub(super) struct SlotQueue(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    free_slots: usize,
+    limit: usize,
+    taken: usize,
+    /// `None` if the limit is fixed.
+    adaptation: Option<Adaptation>,
     last_id: u64,
     waiters: BTreeMap<u64, Waiter>,
     last_cancellation: Option<Cancellation>,
@@ -36,7 +40,39 @@ struct Cancellation {
 
 impl SlotQueue {
     pub(super) fn new(slots: usize) -> Self {
-        Self(Mutex::new(State { free_slots: slots, ..State::default() }))
+        Self(Mutex::new(State { limit: slots, ..State::default() }))
+    }
+
+    pub(super) fn adaptive(max_slots: usize) -> Self {
+        let adaptation = Adaptation::up_to(max_slots);
+        Self(Mutex::new(State {
+            limit: adaptation.min_limit(),
+            adaptation: Some(adaptation),
+            ..State::default()
+        }))
+    }
+
+    pub(super) fn taken(&self) -> usize {
+        self.0.lock().taken
+    }
+
+    pub(super) fn adapt(&self, sample: Sample) {
+        let mut guard = self.0.lock();
+        let state = &mut *guard;
+        if let Some(adaptation) = &mut state.adaptation {
+            state.limit = adaptation.next_limit(state.limit, sample, !state.waiters.is_empty());
+        }
+        Self::grant_free_slots(guard);
+    }
+
+    fn grant_free_slots(mut state: MutexGuard<'_, State>) {
+        while state.taken < state.limit
+            && let Some(next) = state.pop_next_waiter()
+        {
+            state.taken += 1;
+            // If the waiter has just given up, its own `Slot` passes the slot on.
+            next.on_granted.send(()).ok();
+        }
     }
 
     /// Takes a free slot. If there is none, queues for one, and also returns a channel that reports its grant.
@@ -44,8 +80,8 @@ impl SlotQueue {
         let mut state = self.0.lock();
         state.last_id += 1;
         let id = state.last_id;
-        let granted = if state.free_slots > 0 {
-            state.free_slots -= 1;
+        let granted = if state.taken < state.limit {
+            state.taken += 1;
             None
         } else {
             let (on_granted, granted) = oneshot::channel();
@@ -90,15 +126,9 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut state = self.queue.0.lock();
-        if state.waiters.remove(&self.id).is_some() {
-            return;
-        }
-        if let Some(next) = state.pop_next_waiter() {
-            drop(state);
-            // If the waiter has just given up, its own `Slot` passes the slot on.
-            next.on_granted.send(()).ok();
-        } else {
-            state.free_slots += 1;
+        if state.waiters.remove(&self.id).is_none() {
+            state.taken -= 1;
+            SlotQueue::grant_free_slots(state);
         }
     }
 }

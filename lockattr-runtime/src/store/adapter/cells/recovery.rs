@@ -1,5 +1,5 @@
 //! Recovers from the failures of single requests, such as a closed idle connection, so that custom cells need no retries.
-//! The stores with a dispatcher handle these in their connections.
+//! The stores with a dispatcher of their own handle these in their connections.
 //!
 //! Invariant: once a write's outcome is unknown, only proof that it was applied replaces that error.
 
@@ -15,9 +15,10 @@ use crate::lease::random_uuid;
 use crate::rt::keeper::Keeper;
 use crate::store::dispatch;
 use crate::time::Moment;
+use crate::timeouts::MAX_REQUEST_TIMEOUT;
 
-/// How long one operation waits for throttling to end. The locker gives a release five seconds.
-pub(super) const MAX_THROTTLED_TIME: Duration = Duration::from_secs(4);
+/// How long one operation waits for throttling to end.
+pub(super) const MAX_THROTTLED_TIME: Duration = MAX_REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 const MIN_THROTTLED_DELAY: Duration = Duration::from_millis(50);
 /// A few conflicts may leave a record unchanged, as when the server aborts both of two concurrent writes.
 const MAX_UNEXPLAINED_CONFLICTS: u8 = 12;
@@ -73,7 +74,7 @@ impl<C: Cells> CellStoreInner<C> {
     }
 
     fn is_worth_repeating(&self, error: &StoreError) -> bool {
-        self.is_custom() && error.is_retryable() && error.retry_after().is_none()
+        self.manages_requests() && error.is_retryable() && error.retry_after().is_none()
     }
 
     /// Repeats `operation` while the server throttles it. A process that is about to exit cannot leave that to the
@@ -86,7 +87,7 @@ impl<C: Cells> CellStoreInner<C> {
         let deadline = Moment::now() + limit;
         loop {
             let error = match operation().await {
-                Err(error) if self.is_custom() && error.is_retryable() && !error.is_unknown() => error,
+                Err(error) if self.manages_requests() && error.is_retryable() && !error.is_unknown() => error,
                 result => return result,
             };
             let retry_at = error.retry_after().map(|delay| Moment::now() + delay.max(MIN_THROTTLED_DELAY));

@@ -35,9 +35,9 @@ impl<C: Cells> CellStoreInner<C> {
             if cell.bytes.is_empty() {
                 break;
             }
-            let change = |mark| Change::new(&cell.bytes, mark, self.is_custom());
+            let change = |mark| Change::new(&cell.bytes, mark, self.manages_requests());
             match self.cells.replace(key, &cell.version, change(Some(ttl))).await? {
-                Some(_) if self.is_custom() => break,
+                Some(_) if self.manages_requests() => break,
                 // After a conflict, the other write has deleted the marker.
                 Some(marked) => return self.cells.replace(key, &marked, change(None)).await.map(drop),
                 None => {}

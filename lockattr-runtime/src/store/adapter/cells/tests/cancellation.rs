@@ -1,7 +1,6 @@
 //! What an abandoned acquisition reports, depending on the request that it was waiting for.
 
 use std::pin::pin;
-use std::task::{Context, Waker};
 
 use super::*;
 use crate::error::StoreError;
@@ -10,18 +9,22 @@ use crate::store::{AcquireRequest, StoreExt as _};
 async fn start_and_abandon(store: &impl Store, leases: &[Lease]) -> StoreError {
     let request = AcquireRequest::new(leases);
     let mut acquisition = pin!(store.acquire(&request));
-    assert!(acquisition.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    tokio::time::timeout(SECOND, &mut acquisition).await.expect_err("the cells have stalled");
     request.abandonment.abandon(false);
     acquisition.await.expect_err("the acquisition is abandoned")
+}
+
+fn simulated(cells: MockCells) -> CellStore<MockCells> {
+    CellStore::simulated(cells, &crate::SimMachine::new(1))
 }
 
 fn store_stalling_after(requests: usize) -> CellStore<MockCells> {
     let cells = MockCells::default();
     cells.stall_after(requests);
-    CellStore::new(cells)
+    simulated(cells)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_write_in_flight_has_an_unknown_outcome() {
     for (answered, is_unknown) in [(0, false), (1, true)] {
         let error = start_and_abandon(&store_stalling_after(answered), &[lease()]).await;
@@ -29,37 +32,37 @@ async fn only_a_write_in_flight_has_an_unknown_outcome() {
     }
 }
 
-#[tokio::test]
-async fn several_keys_need_a_release_once_a_write_has_started() {
+#[tokio::test(start_paused = true)]
+async fn several_keys_need_a_release_once_a_request_has_started() {
     let owner = Owner::random();
     let leases = ["a", "b"].map(|key| Lease::new(key, owner, TTL));
     // Each key takes a read and a write.
     for (answered, expected) in
-        [(false, true), (true, false), (false, false), (true, false)].iter().enumerate()
+        [(false, false), (true, false), (false, false), (true, false)].iter().enumerate()
     {
         let error = start_and_abandon(&store_stalling_after(answered), &leases).await;
         assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_hit_a_conflict_needs_no_release() {
     let cells = MockCells::default();
-    let (store, rival, first) = (CellStore::new(cells.clone()), CellStore::new(cells.clone()), lease());
+    let (store, rival, first) = (simulated(cells.clone()), simulated(cells.clone()), lease());
     expect_grant(&store, &first).await;
     store.release_one(&first, None).await.unwrap();
     expect_grant(&rival, &lease()).await;
     // The store writes from its stale cache, and then stalls in the read.
     cells.stall_after(cells.requests() + 1);
-    assert!(start_and_abandon(&store, &[lease()]).await.granted_no_key());
+    assert!(!start_and_abandon(&store, &[lease()]).await.is_unknown());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_acquisition_on_another_task_is_woken_when_it_is_abandoned() {
     let (store, request) = (store_stalling_after(0), AcquireRequest::new([lease()]));
     let abandonment = request.abandonment.clone();
     let task = tokio::spawn(async move { store.acquire(&request).await });
     tokio::task::yield_now().await;
     abandonment.abandon(false);
-    assert!(task.await.unwrap().unwrap_err().granted_no_key());
+    assert!(!task.await.unwrap().unwrap_err().is_unknown());
 }

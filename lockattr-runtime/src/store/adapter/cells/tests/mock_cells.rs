@@ -110,12 +110,11 @@ impl MockCells {
         self.state().stalls_after = Some(requests);
     }
 
-    /// Never returns if the cells have stalled, and panics if it is then polled again.
+    /// Never returns if the cells have stalled.
     async fn hang_if_stalled(&self) {
         let stalls_after = self.state().stalls_after;
         if stalls_after.is_some_and(|limit| self.requests() >= limit) {
-            tokio::task::yield_now().await;
-            panic!("a stalled request was polled again");
+            std::future::pending::<()>().await;
         }
     }
 

@@ -1,158 +1,119 @@
 //! How many operations on custom cells run at once, and in which order.
 
-use std::future::pending;
-use std::task::{Context, Waker};
-
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::error::StoreError;
-use crate::lease::{KeyPosition, Mode};
+use crate::lease::KeyPosition;
 use crate::rt::caller::Caller;
-use crate::rt::env::{Env, SystemEnv};
-use crate::rt::future::BoxFuture;
-use crate::rt::keeper::Keeper;
-use crate::store::adapter::cells::queues::RequestQueues;
-use crate::store::{AcquireRequest, Audit, Cell, Cells, Change};
-use crate::time::Moment;
+use crate::store::AcquireRequest;
+use crate::store::dispatch::{Demand, Dispatcher, Priority};
+use crate::{Locker, SimMachine};
 
-type Operation<'a> = BoxFuture<'a, Result<(), StoreError>>;
+/// On paused time, it ends once every other task waits.
+const MOMENT: Duration = Duration::from_millis(1);
 
-const LONG_TTL: Duration = Duration::from_secs(60);
-
-fn queues(max_concurrency: usize) -> RequestQueues {
-    let env: Env = Arc::new(SystemEnv::new());
-    RequestQueues::new(max_concurrency, &env)
+async fn run(
+    dispatcher: Dispatcher,
+    priority: Priority,
+    queue_timeout: Option<Duration>,
+    work: impl Future<Output = Result<(), StoreError>> + Send + 'static,
+) -> Result<(), StoreError> {
+    let demand = Demand::of(&[Lease::new("k", Owner::random(), 60 * SECOND)]);
+    Caller::with_queue_timeout(queue_timeout)
+        .scope(Box::pin(dispatcher.run_operation_for(priority, demand, work)))
+        .await
 }
 
-fn poll_each(operations: &mut Vec<Operation<'_>>) {
-    operations.retain_mut(|operation| {
-        operation.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
-    });
-}
-
-/// Occupies the only slot for acquisitions.
-fn hang(queues: &RequestQueues) -> Vec<Operation<'_>> {
-    let mut operations: Vec<Operation<'_>> = vec![Box::pin(queues.acquisitions.run(LONG_TTL, 1, pending()))];
-    poll_each(&mut operations);
-    operations
+/// A dispatcher whose only slot for acquisitions is occupied, and the caller of that operation.
+async fn hanging_dispatcher() -> (Dispatcher, JoinSet<Result<(), StoreError>>) {
+    let (dispatcher, mut caller) = (Dispatcher::adaptive(1, true), JoinSet::new());
+    caller.spawn(run(dispatcher.clone(), Priority::Other, None, std::future::pending()));
+    sleep(MOMENT).await;
+    (dispatcher, caller)
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
     for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
-        let env: Env = Arc::new(crate::SimMachine::new(1));
-        let (queues, responses, started) =
-            (RequestQueues::new(100, &env), Semaphore::new(0), AtomicU64::new(0));
-        let request = || async {
-            started.fetch_add(1, Ordering::Relaxed);
-            responses.acquire().await.unwrap().forget();
-            succeeds.then_some(()).ok_or_else(|| StoreError::refused("slow down"))
-        };
-        let mut burst = (0..500)
-            .map(|_| -> Operation<'_> { Box::pin(queues.acquisitions.run(LONG_TTL, 1, request())) })
-            .collect();
+        let (dispatcher, mut burst) = (Dispatcher::adaptive(100, true), JoinSet::new());
+        let (responses, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU64::new(0)));
+        for _ in 0..500 {
+            let (responses, started) = (Arc::clone(&responses), Arc::clone(&started));
+            burst.spawn(run(dispatcher.clone(), Priority::Other, None, async move {
+                started.fetch_add(1, Ordering::Relaxed);
+                responses.acquire().await.unwrap().forget();
+                succeeds.then_some(()).ok_or_else(|| StoreError::refused("slow down"))
+            }));
+        }
         for running in expected {
-            // Otherwise the task's budget would limit how many operations make progress.
-            tokio::task::unconstrained(async { poll_each(&mut burst) }).await;
+            sleep(MOMENT).await;
             assert_eq!(started.swap(0, Ordering::Relaxed), running);
             responses.add_permits(running.try_into().unwrap());
         }
     }
 }
 
-#[tokio::test]
-async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
-    let queues = queues(1);
-    let hanging = hang(&queues);
-    let acquire = || {
-        Caller::with_queue_timeout(Some(Duration::ZERO)).scope(Box::pin(queues.acquisitions.run(
-            LONG_TTL,
-            1,
-            async { Ok(()) },
-        )))
-    };
-    assert!(acquire().await.unwrap_err().granted_no_key());
-    Caller::with_queue_timeout(Some(Duration::ZERO))
-        .scope(Box::pin(queues.releases.run(LONG_TTL, 1, async { Ok(()) })))
-        .await
-        .unwrap();
-    drop(hanging);
-    acquire().await.unwrap();
+#[tokio::test(start_paused = true)]
+async fn the_excess_is_rejected_unsent_until_a_hanging_operation_has_lost_its_caller() {
+    let (dispatcher, caller) = hanging_dispatcher().await;
+    let send = |priority| run(dispatcher.clone(), priority, Some(Duration::ZERO), async { Ok(()) });
+
+    sleep(3 * SECOND).await;
+    let error = send(Priority::Other).await.unwrap_err();
+    assert!(!error.is_unknown() && error.retry_after().is_some(), "{error}");
+    send(Priority::Release(Owner::random())).await.unwrap();
+
+    drop(caller);
+    sleep(MOMENT).await;
+    send(Priority::Other).await.unwrap();
 }
 
-#[tokio::test]
-async fn an_operation_that_is_not_polled_loses_its_slot() {
-    let queues = queues(1);
-    let _hanging = hang(&queues);
-    Caller::with_queue_timeout(Some(TTL))
-        .scope(Box::pin(queues.acquisitions.run(SECOND, 1, async { Ok(()) })))
-        .await
-        .unwrap();
-}
-
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_queued_acquisition_is_rejected_while_most_of_its_timeout_remains() {
-    for (timeout, expected) in [(SECOND * 3 / 4, SECOND / 4), (SECOND * 15 / 4, SECOND / 2)] {
-        let queues = queues(1);
-        let _hanging = hang(&queues);
-        let acquisition = Box::pin(queues.acquisitions.run(LONG_TTL, 1, async { Ok(()) }));
-        let mut operations: Vec<Operation<'_>> =
-            vec![Box::pin(Caller::with_queue_timeout(Some(timeout)).scope(acquisition))];
-        poll_each(&mut operations);
-        // The keeper's timers fire in order.
-        Keeper::get_or_start().unwrap().sleep_until(Moment::now() + expected + SECOND / 10).await;
-        poll_each(&mut operations);
-        assert!(operations.is_empty(), "{timeout:?}");
+    for (limit, expected) in [(SECOND * 3 / 4, SECOND / 4), (SECOND * 15 / 4, SECOND / 2)] {
+        let ((dispatcher, _caller), started) = (hanging_dispatcher().await, Instant::now());
+        run(dispatcher, Priority::Other, Some(limit), async { Ok(()) }).await.unwrap_err();
+        assert_eq!(started.elapsed(), expected, "{limit:?}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_burst_of_combined_joins_is_admitted_gradually() {
-    struct Silent;
-
-    impl Cells for Silent {
-        type Version = ();
-
-        fn name(&self) -> &'static str {
-            "silent"
-        }
-
-        async fn read(&self, _: &str) -> Result<Cell<()>, StoreError> {
-            pending().await
-        }
-
-        async fn replace(&self, _: &str, (): &(), _: Change<'_>) -> Result<Option<()>, StoreError> {
-            pending().await
-        }
-
-        async fn scan(
-            &self,
-            _: &str,
-            _: Option<&str>,
-            _: usize,
-        ) -> Result<Vec<(String, Cell<()>)>, StoreError> {
-            pending().await
-        }
-
-        async fn audit(&self) -> Result<Audit, StoreError> {
-            pending().await
-        }
-    }
-
-    let store = &CellStore::built_in(Silent);
-    let join = |n: u32| -> Operation<'_> {
+    let cells = MockCells::default();
+    cells.stall_after(0);
+    let (store, mut burst) = (CellStore::simulated(cells, &SimMachine::new(1)), JoinSet::new());
+    for number in 0..100 {
         let lease = Lease {
             mode: Mode::Shared,
             position: KeyPosition::Only,
-            ..Lease::new(n.to_string(), Owner::random(), LONG_TTL)
+            ..Lease::new(number.to_string(), Owner::random(), 60 * SECOND)
         };
-        let request = AcquireRequest { queue_timeout: Some(Duration::ZERO), ..AcquireRequest::new([lease]) };
-        Box::pin(async move { store.acquire(&request).await.map(drop) })
-    };
+        let request = AcquireRequest {
+            queue_timeout: Some(Duration::ZERO),
+            ..AcquireRequest::new([Lease { is_from_locker: true, ..lease }])
+        };
+        let store = store.clone();
+        burst.spawn(async move { store.acquire(&request).await });
+    }
 
     // The others are rejected unsent.
-    let mut burst = (0..100).map(join).collect();
-    poll_each(&mut burst);
+    while timeout(SECOND, burst.join_next()).await.is_ok_and(|ended| ended.is_some()) {}
     assert_eq!(burst.len(), 32);
+}
+
+/// On the keeper, each request would take so long that the paused clock would reach its timeout first.
+#[tokio::test(start_paused = true)]
+async fn a_simulated_locker_keeps_an_ordinary_store_on_paused_time() {
+    let locker = Locker::simulated(CellStore::new(MockCells::default()), &SimMachine::new(1));
+    let started = Instant::now();
+
+    locker.lock("k").run(async |_| sleep(600 * SECOND).await).await.unwrap();
+    locker.lock_many(["a", "b"]).read(true).run(async |_| ()).await.unwrap();
+    let ticket = locker.lock("ticket").acquire_ticket().await.unwrap();
+    locker.renew(&ticket).await.unwrap();
+    locker.release(&ticket).await.unwrap();
+    assert!(started.elapsed() < 601 * SECOND);
 }
