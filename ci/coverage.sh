@@ -44,8 +44,8 @@ for command in --doc '--example shop' '--test '{torture,rustc} ci/versions.sh$ c
 done
 
 everything=$(list --ignore-default-filter --run-ignored all)
-if ! grep -q ' simulation::' <<<"$everything" || ! grep -q ' lock::model::' <<<"$everything"; then
-    echo "The simulations or the model checks are not compiled; see the feature \`_searches\`."
+if ! grep -q ' lock::model::' <<<"$everything"; then
+    echo "The runtime's model checks are not compiled; see the feature \`_searches\`."
     exit 1
 fi
 ignored=$(list --ignore-default-filter --run-ignored only)

@@ -1,7 +1,7 @@
 //! What a month of use leaves in each store and in the client, at two loads.
 
 #[expect(clippy::disallowed_methods, reason = "only the library's own IDs must survive a fork")]
-#[path = "../../tests/it/stores/month/aging.rs"]
+#[path = "../../tests/on_servers/stores/month/aging.rs"]
 mod aging;
 
 use std::process::Command;

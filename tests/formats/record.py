@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds writer.rs against earlier releases, and saves the records that it leaves in dumps/, for tests/it/formats.
+"""Builds writer.rs against earlier releases, and saves the records that it leaves in dumps/, for tests/on_servers/formats.
 
     tests/formats/record.py RELEASE…
 

@@ -1,18 +1,11 @@
-//! Finds what Cargo has built beside this test.
-//!
-//! A profile's directory is `target/PROFILE`, or `target/TRIPLE/PROFILE` with `--target`. Up to Cargo 1.99, it has all
-//! tests and libraries in `deps/`. Later versions give each a directory `build/PACKAGE/HASH/out/`.
+//! Finds the library that Cargo has built beside this test.
 
-use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-pub(crate) fn example(name: &str) -> PathBuf {
-    let path = profile_directory(&this_test()).join("examples").join(name);
-    path.with_extension(env::consts::EXE_EXTENSION)
-}
+use crate::programs::{profile_directory, this_test};
 
 /// The arguments with which rustc links a program to the library that this test was built with, as the crate `name`.
 pub(crate) fn rustc_arguments(name: &str) -> Vec<String> {
@@ -30,15 +23,6 @@ pub(crate) fn rustc_arguments(name: &str) -> Vec<String> {
     }
     arguments.extend(directories.iter().map(|directory| format!("-Ldependency={}", directory.display())));
     arguments
-}
-
-fn this_test() -> PathBuf {
-    env::current_exe().unwrap()
-}
-
-fn profile_directory(test: &Path) -> PathBuf {
-    let depth = if test.parent().unwrap().ends_with("deps") { 2 } else { 5 };
-    test.ancestors().nth(depth).unwrap().to_owned()
 }
 
 /// The target triple, and the same profile's directory for the host. `None` without `--target`.

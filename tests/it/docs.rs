@@ -265,7 +265,7 @@ fn the_readme_example_serializes_two_processes() {
     let directory = tempfile::tempdir().unwrap();
     let mut output = tempfile::tempfile().unwrap();
     let run = || {
-        let mut rebuild = crate::examples::example("index");
+        let mut rebuild = crate::programs::example("index");
         rebuild.current_dir(&directory).stdout(output.try_clone().unwrap()).spawn().unwrap()
     };
     for mut rebuild in [run(), run()] {
@@ -291,21 +291,33 @@ fn the_guides_match_their_tested_code() {
             &format!("tests/consumers/drivers/{file}.rs"),
         );
     }
-    assert_page_contains_source("docs/guides/transactions-and-streams.md", "tests/it/pin/unit/guide.rs");
-    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/it/recipes/token/guide.rs");
-    assert_page_contains_source("docs/guides/web-services.md", "tests/it/recipes/background/guide.rs");
-    assert_page_contains_source("docs/guides/web-services.md", "tests/it/recipes/disconnect/guide.rs");
+    assert_page_contains_source(
+        "docs/guides/transactions-and-streams.md",
+        "tests/on_servers/pin/unit/guide.rs",
+    );
+    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/on_servers/recipes/token/guide.rs");
     assert_page_contains_source(
         "docs/guides/web-services.md",
-        "tests/it/recipes/request_transaction/guide.rs",
+        "tests/on_servers/recipes/background/guide.rs",
     );
-    assert_page_contains_source("docs/fencing.md", "tests/it/recipes/fencing/guide.rs");
-    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/it/recipes/webhook/guide.rs");
-    assert_page_contains_source("docs/guides/lock-types.md", "tests/it/recipes/strict_limit/guide.rs");
-    assert_page_contains_source("docs/guides/leader-election.md", "tests/it/recipes/leader/guide.rs");
-    assert_page_contains_source("docs/monitoring.md", "tests/it/recipes/dashboard/guide.rs");
-    assert_page_contains_source("docs/operations.md", "tests/it/recipes/frozen/guide.rs");
-    assert_page_contains_source("docs/guides/migration.md", "tests/it/migration/both_locks.rs");
+    assert_page_contains_source(
+        "docs/guides/web-services.md",
+        "tests/on_servers/recipes/disconnect/guide.rs",
+    );
+    assert_page_contains_source(
+        "docs/guides/web-services.md",
+        "tests/on_servers/recipes/request_transaction/guide.rs",
+    );
+    assert_page_contains_source("docs/fencing.md", "tests/on_servers/recipes/fencing/guide.rs");
+    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/on_servers/recipes/webhook/guide.rs");
+    assert_page_contains_source(
+        "docs/guides/lock-types.md",
+        "tests/on_servers/recipes/strict_limit/guide.rs",
+    );
+    assert_page_contains_source("docs/guides/leader-election.md", "tests/on_servers/recipes/leader/guide.rs");
+    assert_page_contains_source("docs/monitoring.md", "tests/on_servers/recipes/dashboard/guide.rs");
+    assert_page_contains_source("docs/operations.md", "tests/on_servers/recipes/frozen/guide.rs");
+    assert_page_contains_source("docs/guides/migration.md", "tests/on_servers/migration/both_locks.rs");
     assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
@@ -325,7 +337,10 @@ fn the_jobs_guide_matches_its_example() {
     let excerpts = code_blocks("docs/guides/scheduled-jobs.md", "rust,ignore");
     assert_eq!(excerpts.len(), 1);
     assert!(read(&root().join("examples/nightly_job.rs")).contains(&excerpts[0]), "{excerpts:?}");
-    assert_page_contains_source("docs/guides/operating-jobs.md", "tests/it/recipes/missed_run/guide.rs");
+    assert_page_contains_source(
+        "docs/guides/operating-jobs.md",
+        "tests/on_servers/recipes/missed_run/guide.rs",
+    );
 
     let example = read(&root().join("examples/tenant_syncs.rs"));
     let excerpts = code_blocks("docs/guides/operating-jobs.md", "rust,ignore");
@@ -450,18 +465,4 @@ fn the_readme_figures_match_the_fault_tests() {
     let results = read(&root().join("tests/torture/RESULTS.md"));
     let origin = results.lines().find(|line| line.starts_with("Measured with")).expect("the origin");
     assert_eq!(results, summary::page(&data, origin));
-}
-
-#[cfg(all(feature = "mysql", feature = "postgres"))]
-#[test]
-fn the_ddl_in_the_manual_matches_the_stores() {
-    use lockattr::store::{MySqlOptions, PostgresOptions};
-
-    for (store, ddl) in [("mysql", MySqlOptions::new().ddl()), ("postgres", PostgresOptions::new().ddl())] {
-        let page = format!("docs/stores/{store}.md");
-        assert!(
-            read(&root().join(&page)).contains(&format!("```sql\n{ddl};\n```")),
-            "{page} lacks this:\n{ddl}"
-        );
-    }
 }

@@ -1,24 +1,11 @@
 //! Runs every example to its end, and checks its output.
 
-use std::process::{Command, Output};
-
-pub(crate) fn example(name: &str) -> Command {
-    let path = crate::built::example(name);
-    assert!(path.is_file(), "{} is missing; `cargo build --examples` builds it", path.display());
-    Command::new(path)
-}
+use crate::programs::{example, successful_output_lines};
 
 /// Runs an example and returns its lines.
 fn run_example(name: &str) -> Vec<String> {
     let output = example(name).output().expect("the example starts");
     successful_output_lines(name, &output)
-}
-
-pub(crate) fn successful_output_lines(name: &str, output: &Output) -> Vec<String> {
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{name}: {}\n{stdout}\n{stderr}", output.status);
-    stdout.lines().map(str::to_owned).collect()
 }
 
 #[test]
@@ -115,39 +102,6 @@ fn the_editing_example_holds_its_lock_across_requests_and_names_the_holder() {
             "bob/save: 410 your edit has ended; reload the article"
         ]
     );
-}
-
-/// Checks that the output of the `transfer` example shows no lost update.
-#[cfg(feature = "postgres")]
-fn assert_transfers_consistent(output: &Output) {
-    let lines = successful_output_lines("transfer", output);
-    assert_eq!(
-        lines[..3],
-        ["600 from 0 to 1: Moved", "600 from 0 to 1: NotEnough", "600 from 2 to 2: SameAccount"],
-        "{lines:?}"
-    );
-    let moved =
-        lines[3].strip_suffix(" of 120 at once moved money").and_then(|moved| moved.parse::<u32>().ok());
-    // A quarter of the transfers go from an account to itself, and some find too little money.
-    assert!(moved.is_some_and(|moved| (30..=90).contains(&moved)), "{lines:?}");
-    assert_eq!(
-        lines[4..],
-        ["each account has what came in less what went out: true", "overdrawn: false", "sum: 4000"],
-        "{lines:?}"
-    );
-}
-
-#[cfg(feature = "postgres")]
-#[test]
-fn transfer_keeps_the_sum_on_sqlite() {
-    assert_transfers_consistent(&example("transfer").output().expect("the example starts"));
-}
-
-#[cfg(all(unix, feature = "postgres", feature = "testing"))]
-#[test]
-fn transfer_keeps_the_sum_on_postgres() {
-    let url = crate::stores::postgres::server::shared_url();
-    assert_transfers_consistent(&example("transfer").arg(url).output().expect("the example starts"));
 }
 
 #[test]

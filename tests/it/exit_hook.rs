@@ -11,7 +11,7 @@ use lockattr::store::{Fault, FaultStore, MemoryStore, SqliteStore, StoreError, V
 use lockattr::{Locker, SimMachine};
 
 use crate::children::{ChildProcess, wait_for_file, write_file};
-use crate::forked::run_in_fork;
+use crate::fork::run_in_fork;
 
 const DIRECTORY_ENV: &str = "LOCKATTR_TEST_DIRECTORY";
 /// Without the hook, the process is gone before such a release reaches the store.

@@ -14,7 +14,7 @@ use lockattr::{LockError, Locker, distributed_lock};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::children::{ChildProcess, wait_for_file, write_file};
-use crate::examples::{example, successful_output_lines};
+use crate::programs::{example, successful_output_lines};
 
 const DIRECTORY_ENV: &str = "LOCKATTR_TEST_DIRECTORY";
 const EXPIRES: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! End-to-end tests of the real binary: in shells, with and without a terminal, and with failing stores.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../../tests/it/stores/certificate.rs"]
+#[path = "../../../tests/on_servers/stores/certificate.rs"]
 mod certificate;
 
 mod children;

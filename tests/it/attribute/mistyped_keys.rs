@@ -4,13 +4,7 @@
 use lockattr::store::MemoryStore;
 use lockattr::{LockError, Locker, distributed_lock, holds, key};
 
-use crate::support::{WarningCounter, run};
-
-fn count_warnings(calls: impl Fn()) -> usize {
-    let warnings = WarningCounter::default();
-    tracing::subscriber::with_default(warnings.clone(), || (0..3).for_each(|_| calls()));
-    warnings.count()
-}
+use crate::support::{count_warnings, run};
 
 /// Counts the warnings of a function with this key, and checks the key that it holds.
 macro_rules! warnings_of {
@@ -52,18 +46,4 @@ fn the_builder_reports_a_template_once_per_call_site_on_any_thread() {
     for quiet in ["order:{7}", "{order}:7", "order{id}", "order:{}", "order:{a-b}", &key!("order:{id}")] {
         assert_eq!(count_warnings(|| drop(locker.lock(quiet))), 0, "{quiet}");
     }
-}
-
-#[cfg(feature = "redis")]
-#[test]
-fn the_builder_is_quiet_on_redis_cluster() {
-    use lockattr::store::RedisOptions;
-
-    // Neither store connects before its first request.
-    let client = redis::Client::open("redis://127.0.0.1:1").unwrap();
-    let cluster = Locker::new(RedisOptions::new().open_cluster(&client, &[]));
-    let single = Locker::new(RedisOptions::new().open(&client));
-
-    assert_eq!(count_warnings(|| drop(cluster.lock("order:{shop}"))), 0);
-    assert_eq!(count_warnings(|| drop(single.lock("order:{shop}"))), 1);
 }

@@ -23,6 +23,7 @@ mod key_expressions;
 mod keys;
 mod macro_rules;
 mod mistyped_keys;
+mod mixed_calls;
 mod on_cancel;
 mod options;
 mod other_attributes;

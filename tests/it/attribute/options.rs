@@ -210,7 +210,6 @@ fn a_detached_release_frees_the_key_in_the_background() {
     });
 }
 
-#[cfg(feature = "testing")]
 #[test]
 fn testing_is_held_reports_exclusive_and_read_locks() {
     #[distributed_lock(key = "options-testing")]

@@ -167,9 +167,10 @@ fn backends_use_the_same_module_names() {
 
 #[test]
 fn a_module_with_children_is_a_mod_rs() {
-    for directory in
-        ["lockattr-runtime/src", "lockattr-macros/src", "lockattr-cli", "tests/it", "tests/torture"]
-    {
+    for directory in [
+        "lockattr-runtime/src", "lockattr-macros/src", "lockattr-cli", "tests/it", "tests/on_servers",
+        "tests/simulations", "tests/torture",
+    ] {
         for file in sources(&repository().join(directory)) {
             assert!(!file.with_extension("").is_dir(), "{} has a directory beside it", file.display());
         }

@@ -2,10 +2,10 @@
 #![cfg(feature = "libraries")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../../../tests/it/migration/new_lock.rs"]
+#[path = "../../../../tests/on_servers/migration/new_lock.rs"]
 mod new_lock;
 mod old_lock;
-#[path = "../../../../tests/it/migration/rollout.rs"]
+#[path = "../../../../tests/on_servers/migration/rollout.rs"]
 mod rollout;
 
 use lockattr_servers as servers;

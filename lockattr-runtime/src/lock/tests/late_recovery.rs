@@ -30,20 +30,6 @@ async fn one_lock_of_any_kind_survives() {
     }
 }
 
-#[cfg(feature = "_searches")]
-#[tokio::test(start_paused = true)]
-async fn ten_thousand_locks_survive() {
-    let (locker, store) = seeded_locker(1);
-    let mut guards = Vec::new();
-    for key in 0..10_000 {
-        guards.push(locker.lock(key.to_string()).acquire().await.expect("it is free"));
-    }
-
-    assert_eq!(count_losses(&store, &guards).await, 0);
-    // The usual backoff alone makes about 18 attempts.
-    assert!(store.faults().calls(Verb::Renew) < 25 * guards.len());
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_success_is_recorded_before_its_lease_expires() {
     for seed in 0..20 {
@@ -72,5 +58,23 @@ async fn a_wait_ends_with_an_attempt() {
         store.faults().heal();
 
         assert!(call.await.expect("no panic").is_ok(), "seed {seed}");
+    }
+}
+
+#[cfg(feature = "_searches")]
+mod simulation {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn ten_thousand_locks_survive() {
+        let (locker, store) = seeded_locker(1);
+        let mut guards = Vec::new();
+        for key in 0..10_000 {
+            guards.push(locker.lock(key.to_string()).acquire().await.expect("it is free"));
+        }
+
+        assert_eq!(count_losses(&store, &guards).await, 0);
+        // The usual backoff alone makes about 18 attempts.
+        assert!(store.faults().calls(Verb::Renew) < 25 * guards.len());
     }
 }

@@ -12,7 +12,7 @@ use lockattr_runtime::store::StoreExt as _;
 use tempfile::TempDir;
 
 use super::files::{assert_open_fails, contents, create_lock_file, is_granted, lease};
-use crate::stores::common::wait_for_wake;
+use crate::support::wait_for_wake;
 
 /// Root may do anything, so the test runs itself again as `nobody` if it is root.
 #[test]

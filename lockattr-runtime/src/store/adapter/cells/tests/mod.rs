@@ -2,11 +2,11 @@
 
 mod bytes;
 mod cancellation;
-#[cfg(feature = "_searches")]
-mod fresh_clients;
 mod mock_cells;
 mod queues;
 mod recovery;
+#[cfg(feature = "_searches")]
+mod simulation;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

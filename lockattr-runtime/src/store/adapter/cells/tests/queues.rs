@@ -112,7 +112,7 @@ async fn a_simulated_locker_keeps_an_ordinary_store_on_paused_time() {
 
     locker.lock("k").run(async |_| sleep(600 * SECOND).await).await.unwrap();
     locker.lock_many(["a", "b"]).read(true).run(async |_| ()).await.unwrap();
-    let ticket = locker.lock("ticket").acquire_ticket().await.unwrap();
+    let ticket = locker.lock("ticket").acquire().await.unwrap().detach().await.unwrap();
     locker.renew(&ticket).await.unwrap();
     locker.release(&ticket).await.unwrap();
     assert!(started.elapsed() < 601 * SECOND);
