@@ -3,12 +3,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::acquisition::Acquisition;
 use super::request::LockRequest;
-use crate::error::{LockError, Locked};
+use crate::error::Locked;
 use crate::lease::FencingToken;
 use crate::lock::state::queue::ExhaustedWindow;
-use crate::lock::state::retry::GiveUpReason;
 use crate::observe::jobs;
 use crate::schedule::{WINDOW_END_TOLERANCE, Window};
 use crate::time::Moment;
@@ -101,27 +99,5 @@ impl<'a> ScheduledCall<'a> {
         let phase = u64::try_from(distance.as_nanos() % length.as_nanos().max(1))
             .map_or(Duration::ZERO, Duration::from_nanos);
         phase.min(length.saturating_sub(phase)).saturating_sub(used.round_trip)
-    }
-}
-
-impl Acquisition<'_> {
-    /// Fails a call with a cron schedule if a stall has delayed it far past its `wait` deadline. An attempt at that
-    /// point could use the window of a later scheduled time.
-    pub(super) fn check_cron_deadline(&mut self, now: Moment) -> Result<(), LockError> {
-        // How far past its deadline a call may still make an attempt. This is longer than a throttled request is
-        // retried, and shorter than the allowance for clock skew.
-        const MAX_DELAY_PAST_DEADLINE: Duration = Duration::from_secs(10);
-
-        let Some(window) = &self.request.options.schedule_window else { return Ok(()) };
-        // A grace period may extend the wait, but not beyond what the schedule allows.
-        let limit = self.request.started.until(self.retry.last_attempt_at()).min(window.max_wait);
-        if now.since(self.request.started) <= limit + MAX_DELAY_PAST_DEADLINE {
-            return Ok(());
-        }
-        Err(self.give_up_error(if self.history.blocked_by.is_some() {
-            GiveUpReason::Busy
-        } else {
-            GiveUpReason::Store
-        }))
     }
 }
