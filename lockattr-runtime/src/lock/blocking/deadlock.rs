@@ -91,7 +91,7 @@ pub(super) async fn watch_for_deadlock(request: LockBuilder, runtime: Option<Han
             holders.iter().map(|hold| hold.guards.last_polling_thread()).collect(),
         ) {
             let name = request.first_key_name();
-            let place = holders[0].call_site;
+            let place = holders[0].call.site;
             return setup_error(format!(
                 "blocking on {name} would deadlock: the async task that acquired it at {place} cannot run while \
                  this thread is blocked; make this call in `spawn_blocking`, use an `async fn`, or set a finite `wait`"

@@ -200,7 +200,7 @@ async fn a_pinned_lease_is_not_handed_off() {
     let (locker, store) = locker_without(Feature::Queue);
     let (guard, mut waiters) = guard_with_token_block(&locker, vec![waiting_request(&locker)]).await;
     let released = acquire_and_release_counts(&store).1;
-    guard.hold().pinned.store(true, Ordering::Release);
+    guard.hold().pins.may_exist.store(true, Ordering::Release);
     guard.release().await.expect("it was ours");
     assert_eq!(acquire_and_release_counts(&store).1, released + 1);
     waiters.remove(0).await.expect("no panic").expect("it waits").release().await.expect("it was ours");

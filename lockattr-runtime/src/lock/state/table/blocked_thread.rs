@@ -55,7 +55,9 @@ impl LeaseTable {
             _ => None,
         });
         releasing
-            .filter(|hold| hold.guards.last_polling_thread() == thread && hold.try_add_release_sender())
+            .filter(|hold| {
+                hold.guards.last_polling_thread() == thread && hold.requests.try_add_release_sender()
+            })
             .cloned()
             .collect()
     }
