@@ -1,6 +1,8 @@
 //! The MongoDB store: the conformance suite, and what is specific to it.
 
 mod access;
+mod audit;
+mod collections;
 mod faults;
 mod managed;
 mod recovery;

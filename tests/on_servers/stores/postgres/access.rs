@@ -1,25 +1,26 @@
-//! The store works with every suitable PostgreSQL server, user and table, and explains why it rejects the others.
+//! The store works with every suitable PostgreSQL server and user, and explains why it rejects the others.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use lockattr::Locker;
-use lockattr::store::custom::{ListRequest, Store};
-use lockattr::store::{Credentials, Level, PostgresOptions, PostgresStore, StoreError};
+use lockattr::store::custom::ListRequest;
+use lockattr::store::{Credentials, PostgresOptions, PostgresStore};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Executor as _, Row as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use super::server::Server;
-use crate::servers::{self, postgres::PgBouncer};
+use crate::servers;
+use crate::servers::postgres::PgBouncer;
 use crate::stores::common::{self, TTL, call_every_method, error_cause, lease};
 use crate::support::run;
 
-async fn permanent_error(url: &str) -> String {
+pub(super) async fn permanent_error(url: &str) -> String {
     common::permanent_error(PostgresStore::connect(url).await)
 }
 
@@ -28,7 +29,7 @@ async fn retryable_error(url: &str) -> String {
 }
 
 /// Creates a user with a password, and only these privileges on the table.
-async fn create_user(server: &Server, name: &str, privileges: &str) {
+pub(super) async fn create_user(server: &Server, name: &str, privileges: &str) {
     let file = server.0.endpoint.directory.join("data/pg_hba.conf");
     let lines = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("host all {name} 127.0.0.1/32 scram-sha-256\n{lines}")).unwrap();
@@ -89,58 +90,6 @@ async fn a_tls_requirement_is_not_reported_as_a_wrong_password() {
 }
 
 #[tokio::test]
-async fn the_error_for_a_dropped_table_does_not_suggest_migrate_if_it_is_set() {
-    let server = Server::start(&[]);
-    let store = PostgresOptions::new()
-        .migrate(true)
-        .table("new_schema.locks")
-        .unwrap()
-        .connect(&server.url())
-        .await
-        .unwrap();
-    server.execute("drop table new_schema.locks").await;
-    let text = error_cause(&store.acquire_one(&lease("job")).await.unwrap_err());
-    assert!(text.contains("restart") && !text.contains("`lockattr_"), "{text}");
-}
-
-#[tokio::test]
-async fn the_error_for_a_missing_table_shows_how_to_create_it() {
-    let server = Server::start(&[]);
-    let text = permanent_error(&server.url()).await;
-    assert!(text.contains("create table") && text.contains("lockattr_migrate=true"), "{text}");
-    let pool = server.pool().await;
-    let store = PostgresStore::from_pool(&pool);
-    let error = store.acquire_one(&lease("job")).await.unwrap_err();
-    assert!(!error.is_unknown() && error_cause(&error).contains("create table"), "{}", error_cause(&error));
-    // The statement from the error works, and is idempotent.
-    for _ in 0..2 {
-        server.execute(&store.ddl()).await;
-        store.migrate().await.unwrap();
-    }
-    call_every_method(&store).await.unwrap();
-    // A user who may not create a table gets an error that explains this.
-    server.execute("drop table lockattr_lock").await;
-    create_user(&server, "ann", "").await;
-    let error = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
-    let text = error.unwrap_err().to_string();
-    assert!(text.contains("may not create the table") && text.contains("administrator"), "{text}");
-}
-
-#[tokio::test]
-async fn a_table_with_another_schema_is_rejected_and_left_unchanged() {
-    let server = Server::start(&[]);
-    server.execute("create table lockattr_lock (lock_key text, token bigint); insert into lockattr_lock values ('job', 7)").await;
-    for url in [server.url(), format!("{}&lockattr_migrate=true", server.url())] {
-        let text = permanent_error(&url).await;
-        assert!(text.contains("not a lockattr table") && text.contains("lockattr_table"), "{text}");
-    }
-    assert_eq!(server.execute("select token from lockattr_lock").await[0].get::<i64, _>(0), 7);
-    server.execute("create schema \"Locks\"").await;
-    let named = format!("{}&lockattr_migrate=true&lockattr_table=Locks.Jobs", server.url());
-    call_every_method(&PostgresStore::connect(&named).await.unwrap()).await.unwrap();
-}
-
-#[tokio::test]
 async fn read_only_servers_are_not_used() {
     let server = Server::start(&[]);
     server.store().await;
@@ -155,18 +104,6 @@ async fn read_only_servers_are_not_used() {
         error.to_string().contains("default_transaction_read_only") && started.elapsed() < TTL / 2,
         "{error}"
     );
-}
-
-#[tokio::test]
-async fn a_locked_table_is_not_reported_as_missing() {
-    let server = Server::start(&[]);
-    server.store().await;
-    create_user(&server, "ann", "select, insert, update, delete").await;
-    let mut other = server.pool().await.begin().await.unwrap();
-    other.execute("lock table lockattr_lock in access exclusive mode").await.unwrap();
-    let opened = PostgresOptions::new().migrate(true).connect(&server.url_as("ann", "hunter2")).await;
-    let text = common::retryable_error(opened);
-    assert!(text.contains("locked") && !text.contains("may not create"), "{text}");
 }
 
 /// The driver logs malformed lines of `.pgpass` through the `log` crate.
@@ -206,12 +143,6 @@ fn no_line_of_a_file_with_passwords_is_logged() {
     let output = child.output().unwrap();
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(message.contains("cannot be reached") && !message.contains("hunter2"), "{message}");
-}
-
-#[tokio::test]
-async fn a_missing_table_fails_at_once() {
-    let server = Server::start(&[]);
-    common::a_missing_table_fails_at_once(PostgresStore::from_pool(&server.pool().await)).await;
 }
 
 #[tokio::test]
@@ -371,62 +302,4 @@ async fn locks_work_behind_pgbouncer() {
     call_every_method(&PostgresStore::connect(&proxy.url()).await.unwrap())
         .await
         .unwrap_or_else(|error| panic!("{}", error_cause(&error)));
-}
-
-#[tokio::test]
-async fn the_audit_reports_settings_that_can_lose_grants() {
-    let server = Server::start(&[]);
-    let audit = server.store().await.audit().await.unwrap();
-    assert_eq!((audit.level, audit.findings.len()), (Level::P2, 0), "{audit:?}");
-    let server = Server::start(&["fsync=off", "synchronous_commit=off"]);
-    let store = server.store().await;
-    server.execute("alter table lockattr_lock set unlogged").await;
-    let audit = store.audit().await.unwrap();
-    assert_eq!(audit.level, Level::None);
-    for word in ["fsync", "unlogged"] {
-        assert!(audit.findings.iter().any(|finding| finding.text.contains(word)), "{word}: {audit:?}");
-    }
-    // With `local`, a commit does not wait for the synchronous replica.
-    let server = Server::start(&["synchronous_commit=local", "synchronous_standby_names=replica"]);
-    let audit = server.store().await.audit().await.unwrap();
-    assert!(audit.findings[0].is_for_setup && audit.findings[0].text.contains("`local`"), "{audit:?}");
-}
-
-#[tokio::test]
-async fn the_audit_does_not_count_backups_or_change_capture_as_replicas() {
-    let server = Server::start(&["wal_level=logical"]);
-    // With a grace period, a replica would not lower the level.
-    let url = format!("{}&lockattr_migrate=true&lockattr_grace=0", server.url());
-    let store = PostgresStore::connect(&url).await.unwrap();
-
-    let (place, mut readers) = (&server.0.endpoint, Vec::new());
-    for (program, name, options, level) in [
-        ("pg_recvlogical", "capture", "--dbname=postgres --slot=s --create-slot --start --file=-", Level::P2),
-        ("pg_receivewal", "pg_basebackup", "--directory=.", Level::P2),
-        ("pg_receivewal", "replica", "--directory=.", Level::None),
-    ] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut reader = Command::new(servers::postgres::binary_path(program).unwrap());
-        reader.args(["--host=127.0.0.1", "--username=postgres", "--no-loop"]).args(options.split(' '));
-        reader.arg(format!("--port={}", place.port)).env("PGAPPNAME", name).current_dir(directory.path());
-        // Each of these processes exits when the server stops.
-        readers.push((reader.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), directory));
-
-        let reading = format!(
-            "select 1 from pg_stat_replication where application_name = '{name}' and state = 'streaming'"
-        );
-        common::eventually(async || match server.execute(&reading).await.len() {
-            0 => Err(StoreError::refused("nobody reads")),
-            _ => Ok(()),
-        })
-        .await;
-
-        let audit = store.audit().await.unwrap();
-        assert_eq!(audit.level, level, "{name}: {audit:?}");
-    }
-
-    drop(server);
-    for (mut reader, _) in readers {
-        reader.wait().unwrap();
-    }
 }

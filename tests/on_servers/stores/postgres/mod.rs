@@ -1,6 +1,7 @@
 //! The PostgreSQL store: the conformance suite, and what is specific to it.
 
 mod access;
+mod audit;
 mod campaign;
 mod checks;
 mod durability;
@@ -10,6 +11,7 @@ mod idle;
 mod prepared;
 mod schemas;
 pub(crate) mod server;
+mod tables;
 mod tls;
 mod waiting;
 mod wrapper;
