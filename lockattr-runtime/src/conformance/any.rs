@@ -56,7 +56,7 @@ impl Store for AnyStore {
     /// The suite's server may be new, and its cases must not wait for a grace period.
     fn info(&self) -> StoreInfo {
         let mut info = self.0.info();
-        info.takeover.monitor = None;
+        info.internal.monitor = None;
         info
     }
 

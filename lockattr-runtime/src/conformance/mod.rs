@@ -72,7 +72,6 @@
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a case fails by panicking")]
 
 mod any;
-mod bench;
 mod cancel;
 mod child;
 mod concurrent;
@@ -81,6 +80,7 @@ mod duplicates;
 mod exclusion;
 mod expiry;
 mod fencing;
+mod fixture;
 mod fresh_clients;
 mod keys;
 mod leaders;
@@ -105,9 +105,9 @@ mod waitlist;
 mod watching;
 mod windows;
 
-pub use bench::Bench;
+pub use fixture::Fixture;
 #[doc(hidden)]
-pub use bench::run;
+pub use fixture::run;
 use suite::suite;
 #[doc(hidden)]
 pub use table::check as check_table;

@@ -1,6 +1,6 @@
 //! Compares the `supports` rows of `conformance!` with what the store reports.
 
-use super::bench::block_on;
+use super::fixture::block_on;
 use crate::store::{Feature, Store};
 
 const FEATURES: [(&str, Feature); 10] = [

@@ -8,7 +8,7 @@ use tracing::{Span, debug_span};
 use super::{WarnedLabels, counters, holds, is_first_warning};
 use crate::error::{LockError, Locked, StoreError, format_chain};
 use crate::lease::Holder;
-use crate::markers::{GRANT_AFTER_EXPIRY_EVENT, PERMITS_TARGET};
+use crate::messages::{GRANT_AFTER_EXPIRY_EVENT, PERMITS_TARGET};
 use crate::rt::fork::ProcessLocal;
 use crate::rt::logging::span_unless_keeper;
 use crate::store::contract::erased::ErasedStore;

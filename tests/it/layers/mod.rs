@@ -10,7 +10,7 @@ use self::imports::{Import, parse, repository, runtime_imports, sources};
 
 /// Plain data, which every layer may import. A value module imports only those before it.
 const VALUE_MODULES: [&str; 9] =
-    ["markers", "time", "timeouts", "key", "schedule", "options", "lease", "fence", "error"];
+    ["messages", "time", "timeouts", "key", "schedule", "options", "lease", "fence", "error"];
 
 /// Each layer, and the other layers that it may import. A module belongs to the layer with the longest matching prefix.
 const LAYERS: &[(&str, &[&str])] = &[

@@ -54,7 +54,7 @@ impl<S: Store> Store for ObservedStore<S> {
     /// The check for a grace period would come before the request that this observes.
     fn info(&self) -> StoreInfo {
         let mut info = self.0.info();
-        info.takeover.monitor = None;
+        info.internal.monitor = None;
         info
     }
 

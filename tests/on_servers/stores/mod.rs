@@ -13,8 +13,8 @@ mod denials;
 #[cfg(target_os = "linux")]
 mod durability;
 mod dynamodb;
+mod edits;
 mod etcd;
-mod fast_sharing;
 mod grace;
 mod kubernetes;
 mod large_tables;
@@ -37,7 +37,7 @@ mod overload;
 mod philosophers;
 pub(crate) mod postgres;
 pub(crate) mod redis;
-mod renewal;
+mod renewed_certificates;
 mod restored;
 mod rotation;
 mod s3;

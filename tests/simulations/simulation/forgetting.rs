@@ -79,7 +79,7 @@ impl Store for Link {
 
     fn info(&self) -> StoreInfo {
         let mut info = self.store.info();
-        info.takeover.monitor = self.has_grace.then(|| Arc::new(self.clone()) as _);
+        info.internal.monitor = self.has_grace.then(|| Arc::new(self.clone()) as _);
         info
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::error::StoreError;
 use crate::lock::state::limiter::{AdaptiveLimiter, RequestLoadAndDeadlines};
-use crate::markers::OVERLOADED;
+use crate::messages::OVERLOADED;
 use crate::rt::env::Env;
 use crate::rt::future::{BoxFuture, wait_for_either};
 use crate::time::Moment;

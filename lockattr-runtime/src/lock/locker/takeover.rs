@@ -59,7 +59,7 @@ impl Locker {
     #[must_use]
     pub fn takeover_by_default(self) -> Self {
         if self.inner.journaling.is_unset()
-            && let Some(directory) = self.inner.store.info().takeover.directory
+            && let Some(directory) = self.inner.store.info().internal.directory
         {
             self.inner.journaling.configure(TakeoverSetting::ByDefault(directory));
         }

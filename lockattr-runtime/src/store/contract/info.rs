@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{TakeoverInfo, TtlRange};
+use super::{InternalInfo, TtlRange};
 use crate::lease::DEFAULT_RETENTION;
 
 /// The result of [`Store::info`](super::Store::info). Only `location` may change while the store is open.
@@ -27,7 +27,7 @@ pub struct StoreInfo {
     /// The default for [`Locker::retention`](crate::Locker::retention). Seven days by default.
     pub retention: Duration,
     #[doc(hidden)]
-    pub takeover: TakeoverInfo,
+    pub internal: InternalInfo,
 }
 
 impl StoreInfo {
@@ -40,7 +40,7 @@ impl StoreInfo {
             default_prefix: "",
             ttl_range: TtlRange::default(),
             retention: DEFAULT_RETENTION,
-            takeover: TakeoverInfo::default(),
+            internal: InternalInfo::default(),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::server::Server;
 use crate::servers::proxy::with_latency;
 use crate::stores::certificate::{Authority, Identity};
 use crate::stores::common::{call_every_method, permanent_error};
-use crate::stores::renewal;
+use crate::stores::renewed_certificates;
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
@@ -43,7 +43,7 @@ async fn renewed_files_are_adopted() {
         server.0.kill().unwrap();
         server.0.restart().unwrap();
     };
-    renewal::renewed_files_are_adopted(address, &authority, connect, restart).await;
+    renewed_certificates::renewed_files_are_adopted(address, &authority, connect, restart).await;
 }
 
 #[tokio::test]

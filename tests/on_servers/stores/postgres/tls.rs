@@ -12,7 +12,7 @@ use super::server::Server;
 use crate::servers::proxy::with_latency;
 use crate::stores::certificate::Authority;
 use crate::stores::common::{call_every_method, permanent_error};
-use crate::stores::renewal;
+use crate::stores::renewed_certificates;
 
 /// A server for `127.0.0.1` that requires TLS of `ann`, and a client certificate of `bob`.
 async fn start(authority: &Authority) -> Server {
@@ -53,7 +53,10 @@ async fn renewed_files_are_adopted() {
     };
 
     let address = server.0.endpoint.address();
-    renewal::renewed_files_are_adopted(address, &authority, connect, |new| restart(&mut server, new)).await;
+    renewed_certificates::renewed_files_are_adopted(address, &authority, connect, |new| {
+        restart(&mut server, new)
+    })
+    .await;
 }
 
 #[tokio::test]

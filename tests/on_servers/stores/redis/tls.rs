@@ -15,7 +15,7 @@ use crate::servers::free_port;
 use crate::servers::sentinel::Sentinel;
 use crate::stores::certificate::{Authority, Identity, certificate};
 use crate::stores::common::{self, call_every_method};
-use crate::stores::renewal;
+use crate::stores::renewed_certificates;
 
 /// The options of a server that uses TLS on `port`.
 fn options(certificate: &Path, port: u16) -> Vec<String> {
@@ -146,7 +146,13 @@ async fn renewed_files_are_adopted() {
         server.kill();
         server.start_again();
     };
-    renewal::renewed_files_are_adopted(([127, 0, 0, 1], port).into(), &authority, connect, restart).await;
+    renewed_certificates::renewed_files_are_adopted(
+        ([127, 0, 0, 1], port).into(),
+        &authority,
+        connect,
+        restart,
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -46,7 +46,7 @@ fn status(waiters_ahead: u32, key_state: KeyState, token: u64) -> Standing {
         key_state,
         list_time: Some(Moment::default()),
         is_bypassed: false,
-        is_settled: false,
+        has_old_hold: false,
     }
 }
 

@@ -15,7 +15,7 @@ use crate::time::Moment;
 struct NodeMonitors(Vec<Arc<dyn ServerMonitor>>);
 
 pub(super) fn of_nodes(nodes: &[StoreInfo]) -> Option<Arc<dyn ServerMonitor>> {
-    let monitors: Vec<_> = nodes.iter().filter_map(|node| node.takeover.monitor.clone()).collect();
+    let monitors: Vec<_> = nodes.iter().filter_map(|node| node.internal.monitor.clone()).collect();
     (!monitors.is_empty()).then(|| Arc::new(NodeMonitors(monitors)) as _)
 }
 

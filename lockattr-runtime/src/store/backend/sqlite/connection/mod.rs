@@ -20,7 +20,7 @@ use super::records::{self, BootClockReading};
 use super::watch::{WatchedKeys, notifier};
 use crate::error::StoreError;
 use crate::store::adapter::collector::Collector;
-use crate::store::contract::TakeoverInfo;
+use crate::store::contract::InternalInfo;
 use crate::store::dispatch::{self, Dispatcher};
 use crate::store::rules::clock::{Clock, ClockReading};
 use crate::store::rules::group;
@@ -35,7 +35,7 @@ const MIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The state shared by the clones of a store.
 pub(super) struct SharedStoreState {
     pub(super) file: DatabasePath,
-    pub(super) takeover: TakeoverInfo,
+    pub(super) internal: InternalInfo,
     pub(super) clock: Clock,
     pub(super) boot_id: Box<str>,
     pub(super) busy_timeout: Duration,

@@ -24,10 +24,10 @@ const QUEUE_LEN_TO_DROP_ABANDONED_RELEASES: usize = 16_384;
 
 /// The requests that wait to be sent over one connection.
 #[derive(Default)]
-pub(super) struct BatchQueue(Mutex<BatchQueueState>);
+pub(super) struct ScriptQueue(Mutex<ScriptQueueState>);
 
 #[derive(Default)]
-pub(super) struct BatchQueueState {
+pub(super) struct ScriptQueueState {
     pub(super) queued_requests: VecDeque<QueuedRequest>,
     /// How many tasks are sending batches from this queue. Each has one batch in flight at a time.
     pub(super) sender_task_count: usize,
@@ -35,7 +35,7 @@ pub(super) struct BatchQueueState {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum BatchOp {
+pub(crate) enum ScriptOp {
     /// An acquisition, with the parameters for joining the key's queue if the caller wants to wait there.
     Acquire(Option<Waiting>),
     /// A release, with the lease's minimum hold if it has one.
@@ -69,16 +69,16 @@ pub(super) struct QueuedRequest {
 type ResponseSender = oneshot::Sender<Result<Option<Value>, RedisError>>;
 
 impl QueuedRequest {
-    pub(super) fn new(lease: &Lease, operation: BatchOp, responder: ResponseSender) -> Self {
+    pub(super) fn new(lease: &Lease, operation: ScriptOp, responder: ResponseSender) -> Self {
         let (group, waiting) = match operation {
-            BatchOp::Acquire(waiting) => (
+            ScriptOp::Acquire(waiting) => (
                 BatchGroupKey::Acquire {
                     ttl: codec::saturating_micros(lease.ttl),
                     args: codec::lease_option_args(lease),
                 },
                 waiting,
             ),
-            BatchOp::Release { keep, is_transient } => {
+            ScriptOp::Release { keep, is_transient } => {
                 let min_hold = keep.map_or(0, codec::micros_ceil);
                 (
                     BatchGroupKey::Release {
@@ -112,7 +112,7 @@ impl QueuedRequest {
     }
 }
 
-impl BatchQueueState {
+impl ScriptQueueState {
     /// Queues a request and returns its sequence number, or rejects it if the queue is full. Before the buffer grows,
     /// cancelled requests are removed, so that retries do not pile up while the server stalls.
     pub(super) fn push_and_assign_sequence(&mut self, request: QueuedRequest) -> Result<u64, StoreError> {
@@ -152,8 +152,8 @@ impl BatchQueueState {
     }
 }
 
-impl BatchQueue {
-    pub(super) fn lock(&self) -> MutexGuard<'_, BatchQueueState> {
+impl ScriptQueue {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ScriptQueueState> {
         self.0.lock()
     }
 }
@@ -162,10 +162,10 @@ impl BatchQueue {
 mod tests {
     use super::*;
 
-    const RELEASE: BatchOp = BatchOp::Release { keep: None, is_transient: false };
+    const RELEASE: ScriptOp = ScriptOp::Release { keep: None, is_transient: false };
 
     /// Returns the caller's end of the request, if it was accepted.
-    fn push(queue: &mut BatchQueueState, operation: BatchOp) -> Option<impl Sized + use<>> {
+    fn push(queue: &mut ScriptQueueState, operation: ScriptOp) -> Option<impl Sized + use<>> {
         let (responder, caller) = oneshot::channel();
         queue
             .push_and_assign_sequence(QueuedRequest::new(
@@ -179,15 +179,15 @@ mod tests {
 
     #[test]
     fn abandoned_releases_do_not_pile_up() {
-        let mut queue = BatchQueueState::default();
+        let mut queue = ScriptQueueState::default();
         assert!((0..4 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES).all(|_| push(&mut queue, RELEASE).is_some()));
         assert!(queue.queued_requests.len() <= 2 * QUEUE_LEN_TO_DROP_ABANDONED_RELEASES);
     }
 
     #[test]
     fn an_acquisition_can_be_cancelled_until_a_batch_takes_it() {
-        let mut queue = BatchQueueState::default();
-        let _callers = [(); 3].map(|()| push(&mut queue, BatchOp::Acquire(None)));
+        let mut queue = ScriptQueueState::default();
+        let _callers = [(); 3].map(|()| push(&mut queue, ScriptOp::Acquire(None)));
         assert!(queue.try_cancel(2));
         let sent: Vec<_> = queue.take_next_batch().iter().map(|request| request.sequence).collect();
         assert_eq!(sent, [1, 3]);
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn a_full_queue_rejects_the_excess() {
-        let mut queue = BatchQueueState::default();
+        let mut queue = ScriptQueueState::default();
         let callers: Vec<_> =
-            (0..=MAX_QUEUED_REQUESTS).filter_map(|_| push(&mut queue, BatchOp::Acquire(None))).collect();
+            (0..=MAX_QUEUED_REQUESTS).filter_map(|_| push(&mut queue, ScriptOp::Acquire(None))).collect();
         assert_eq!(callers.len(), MAX_QUEUED_REQUESTS);
         assert!(push(&mut queue, RELEASE).is_none());
     }

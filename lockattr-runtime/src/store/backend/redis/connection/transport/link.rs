@@ -14,7 +14,7 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, Pipeline, RedisError, Value};
 use tokio::sync::Notify;
 
-use super::batch_queue::BatchQueue;
+use super::batch_queue::ScriptQueue;
 use super::checks::Checks;
 use super::replicas::{MIN_WAIT_COMMAND_TIMEOUT, ReplicaAckTracker};
 use crate::rt::caller::is_abandoned;
@@ -31,7 +31,7 @@ pub(crate) struct NodeConnection {
     pub(super) address: String,
     pub(super) user: Option<String>,
     pub(super) replica_acks: ReplicaAckTracker,
-    pub(super) batch_queue: BatchQueue,
+    pub(super) batch_queue: ScriptQueue,
     pub(super) checks: Checks,
     pub(super) subscription_requested: AtomicBool,
     /// The server has confirmed the subscription.
@@ -100,7 +100,7 @@ impl NodeConnection {
             address: String::new(),
             user: None,
             replica_acks: ReplicaAckTracker::default(),
-            batch_queue: BatchQueue::default(),
+            batch_queue: ScriptQueue::default(),
             checks: Checks::default(),
             subscription_requested: AtomicBool::new(false),
             subscription_confirmed: AtomicBool::new(false),

@@ -10,7 +10,7 @@ use super::checks::{Check, MAX_PREFIXES};
 use super::link::{Companions, NodeConnection};
 use super::node::Node;
 use crate::error::StoreError;
-use crate::markers::OPERATOR_LOG_TARGET;
+use crate::messages::OPERATOR_LOG_TARGET;
 use crate::rt::caller::{cancelled_error, run_until_abandoned};
 use crate::rt::sync::Mutex;
 use crate::store::backend::redis::error;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use redis::{Cmd, RedisError, Value};
 
 use super::batch;
-use super::batch_queue::BatchOp;
+use super::batch_queue::ScriptOp;
 use super::info::ServerInfo;
 use super::link::{Companions, NodeConnection};
 use super::node::Node;
@@ -63,7 +63,7 @@ pub(crate) async fn send_in_batch_if_busy(
     node: &Arc<Node>,
     script: &Script,
     lease: &Lease,
-    operation: BatchOp,
+    operation: ScriptOp,
     fill: Fill<'_>,
 ) -> Result<Option<ScriptReply>, StoreError> {
     node.check_not_forked()?;

@@ -8,7 +8,7 @@ use super::ServerMonitor;
 /// What a store tells a locker about takeover, its audit and its server. Not part of the public API.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default)]
-pub struct TakeoverInfo {
+pub struct InternalInfo {
     /// Identifies the store in journals, if its `location` can differ between processes that share its locks.
     pub(crate) stable_location: Option<String>,
     /// The store's own directory for journals. `None` if it has none, or its options turn takeover off.
