@@ -5,7 +5,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::task::Poll;
 
-use super::fixture::{Fixture, eventually, is_held, must_acquire, rival};
+use super::fixture::{Bench, eventually, is_held, must_acquire, rival};
 use crate::lease::{Lease, Owner, RecordState};
 use crate::store::{Store, StoreExt as _};
 
@@ -38,10 +38,10 @@ pub(super) async fn for_each_poll_limit<T>(mut work: impl AsyncFnMut(usize) -> O
     panic!("the future did not complete within 100,000 polls");
 }
 
-pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     for_each_poll_limit(async |polls| {
-        let lease = fixture.lease(&format!("dropped{polls}"));
+        let lease = bench.lease(&format!("dropped{polls}"));
         let ended = poll_at_most(store.acquire_one(&lease), polls).await.map(|response| response.unwrap());
         eventually("all keys to be released", async || {
             store.release_one(&lease, None).await.unwrap();
@@ -54,11 +54,11 @@ pub(super) async fn an_acquire_dropped_anywhere_leaves_nothing_held<S: Store>(fi
     .await;
 }
 
-pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     for_each_poll_limit(async |polls| {
         let owner = Owner::random();
-        let leases = ["a", "b", "c"].map(|name| Lease { owner, ..fixture.lease(&format!("{name}{polls}")) });
+        let leases = ["a", "b", "c"].map(|name| Lease { owner, ..bench.lease(&format!("{name}{polls}")) });
         let ended = poll_at_most(store.acquire_many(&leases), polls).await.map(|response| response.unwrap());
         for lease in &leases {
             eventually("all keys to be released", async || {
@@ -75,10 +75,10 @@ pub(super) async fn an_acquire_of_many_dropped_anywhere_leaves_nothing_held<S: S
     .await;
 }
 
-pub(super) async fn a_release_dropped_anywhere_can_be_repeated<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_release_dropped_anywhere_can_be_repeated<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     for_each_poll_limit(async |polls| {
-        let lease = fixture.lease(&format!("dropped{polls}"));
+        let lease = bench.lease(&format!("dropped{polls}"));
         must_acquire(store, &lease).await;
         let ended =
             poll_at_most(store.release_one(&lease, None), polls).await.map(|response| response.unwrap());

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::fixture::{Fixture, POLL_INTERVAL, WAIT_TIMEOUT};
+use super::fixture::{Bench, POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::lease::{Acquired, Owner, Renewed};
 use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
@@ -41,14 +41,14 @@ pub(super) fn prefix() -> Option<String> {
 }
 
 /// Contends until it is killed.
-pub(super) async fn contend<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn contend<S: Store>(bench: &Bench<S>) {
     let path = env::var_os(LOG_PATH_VAR).expect("the child's log path is not set");
     let mut log = File::create(path).expect("failed to create the log");
     let mut write = |line: String| log.write_all(line.as_bytes()).expect("failed to create the log");
-    let (store, deadline) = (&*fixture.store, now() + WAIT_TIMEOUT * 4);
+    let (store, deadline) = (&*bench.store, now() + WAIT_TIMEOUT * 4);
     let mut rounds = 0;
     while now() < deadline {
-        let lease = fixture.short_lease("contended");
+        let lease = bench.short_lease("contended");
         // Allow for drift between this clock and the store's.
         let validity = lease.ttl * 49 / 50;
         let mut end = now() + validity;
@@ -95,12 +95,12 @@ fn child_command(test: &str, prefix: &str) -> Command {
     command
 }
 
-/// Another process that runs the case of `fixture`. It is killed when this is dropped.
+/// Another process that runs the case of `bench`. It is killed when this is dropped.
 pub(super) struct ChildProcess(Child);
 
 impl ChildProcess {
-    pub(super) fn spawn<S>(fixture: &Fixture<S>) -> Self {
-        Self(child_command(fixture.test, &fixture.prefix).spawn().expect("failed to spawn a child process"))
+    pub(super) fn spawn<S>(bench: &Bench<S>) -> Self {
+        Self(child_command(bench.test, &bench.prefix).spawn().expect("failed to spawn a child process"))
     }
 }
 
@@ -195,12 +195,12 @@ fn hold_intervals(log: &Path, killed: Moment) -> Vec<HoldInterval> {
 }
 
 /// Starts the children, kills them, and checks their logs.
-pub(super) async fn supervise<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn supervise<S: Store>(bench: &Bench<S>) {
     let directory = env::temp_dir().join(format!("lockattr-{}", Owner::random().as_uuid().simple()));
     fs::create_dir_all(&directory).expect("failed to create the log directory");
     let mut contenders = Contenders {
-        test: fixture.test,
-        prefix: fixture.prefix.clone(),
+        test: bench.test,
+        prefix: bench.prefix.clone(),
         directory,
         children: Vec::new(),
         killed_at: HashMap::new(),

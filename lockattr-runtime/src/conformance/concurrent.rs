@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::fixture::{Fixture, rival};
+use super::fixture::{Bench, rival};
 use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, RecordState, Released, Renewed};
 use crate::messages::OVERLOADED;
 use crate::store::{Feature, Store, StoreExt as _};
 
-pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn concurrent_requests_get_their_own_responses<S: Store>(bench: &Bench<S>) {
     let mut tasks = JoinSet::new();
     for n in 0..32_u16 {
-        let (store, mut lease) = (Arc::clone(&fixture.store), fixture.lease(&format!("$'\"\\,{{é{n}")));
+        let (store, mut lease) = (Arc::clone(&bench.store), bench.lease(&format!("$'\"\\,{{é{n}")));
         lease.ttl += Duration::from_secs(u64::from(n) * 60);
         lease.holder = Arc::new(Holder::new(format!("host {n}"), n.into(), "$'é".repeat(usize::from(n % 3))));
         lease.tokens = if store.supports(Feature::TokenBlocks) { n + 1 } else { 1 };

@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
 
 use super::child;
-use super::fixture::{Fixture, POLL_INTERVAL, acquire_with_retries, must_acquire, release_with_retries};
+use super::fixture::{Bench, POLL_INTERVAL, acquire_with_retries, must_acquire, release_with_retries};
 use crate::lease::Lease;
 use crate::store::{Store, StoreExt as _};
 
 const TASKS: usize = 8;
 const GRANTS: usize = 15;
 
-pub(super) async fn eight_tasks_never_overlap<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
     let (inside, tokens) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS {
-        let (store, lease) = (fixture.new_handle().await, fixture.lease("contended"));
+        let (store, lease) = (bench.new_handle().await, bench.lease("contended"));
         let (inside, tokens) = (Arc::clone(&inside), Arc::clone(&tokens));
         tasks.spawn(async move {
             for _ in 0..GRANTS {
@@ -38,20 +38,20 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(fixture: &Fixture<S>) {
 }
 
 /// Many waiters contend for the keys of a crashed holder.
-pub(super) async fn an_expired_lease_has_one_successor<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S>) {
     const KEYS: usize = 6;
-    let keys: Vec<_> = (0..KEYS).map(|number| fixture.short_lease(&format!("left{number}"))).collect();
+    let keys: Vec<_> = (0..KEYS).map(|number| bench.short_lease(&format!("left{number}"))).collect();
     for lease in &keys {
-        must_acquire(&*fixture.store, lease).await;
+        must_acquire(&*bench.store, lease).await;
     }
     let inside: Arc<[AtomicUsize; KEYS]> = Arc::default();
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS / 2 {
-        let store = Arc::new(fixture.new_handle().await);
+        let store = Arc::new(bench.new_handle().await);
         for (number, lease) in keys.iter().enumerate() {
             let (store, lease, inside) = (
                 Arc::clone(&store),
-                Lease { ttl: fixture.lease("").ttl, ..lease.clone() },
+                Lease { ttl: bench.lease("").ttl, ..lease.clone() },
                 Arc::clone(&inside),
             );
             tasks.spawn(async move {
@@ -70,10 +70,10 @@ pub(super) async fn an_expired_lease_has_one_successor<S: Store>(fixture: &Fixtu
     tasks.join_all().await;
 }
 
-pub(super) async fn four_processes_never_overlap_and_survive_kills<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn four_processes_never_overlap_and_survive_kills<S: Store>(bench: &Bench<S>) {
     if child::prefix().is_some() {
-        child::contend(fixture).await;
+        child::contend(bench).await;
     } else {
-        child::supervise(fixture).await;
+        child::supervise(bench).await;
     }
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::fixture::{Fixture, assert_busy, is_held, must_acquire, rival};
+use super::fixture::{Bench, assert_busy, is_held, must_acquire, rival};
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::{Fault, FaultStore, Store, StoreExt as _, Verb};
 
 const DELAY: Duration = Duration::from_millis(300);
 
-async fn fault_store<S: Store>(fixture: &Fixture<S>) -> FaultStore<S> {
-    FaultStore::new(fixture.new_handle().await)
+async fn fault_store<S: Store>(bench: &Bench<S>) -> FaultStore<S> {
+    FaultStore::new(bench.new_handle().await)
 }
 
 /// Waits until the delayed duplicates have arrived.
@@ -17,9 +17,9 @@ async fn wait_for_duplicates() {
     tokio::time::sleep(DELAY * 2).await;
 }
 
-pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("retry");
+pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("retry");
     let lease = Lease { ttl: lease.ttl / 2, ..lease };
     let token = must_acquire(store, &lease).await;
     let longer = Lease { ttl: lease.ttl * 2, ..lease.clone() };
@@ -43,22 +43,22 @@ pub(super) async fn a_live_owner_gets_its_token_again_and_no_more_time<S: Store>
     );
 }
 
-pub(super) async fn a_released_attempt_does_not_come_back<S: Store>(fixture: &Fixture<S>) {
-    let lease = fixture.lease("finished");
-    must_acquire(&*fixture.store, &lease).await;
-    fixture.store.release_one(&lease, None).await.unwrap();
+pub(super) async fn a_released_attempt_does_not_come_back<S: Store>(bench: &Bench<S>) {
+    let lease = bench.lease("finished");
+    must_acquire(&*bench.store, &lease).await;
+    bench.store.release_one(&lease, None).await.unwrap();
     for _ in 0..3 {
-        assert_eq!(fixture.store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
+        assert_eq!(bench.store.acquire_one(&lease).await.unwrap(), Acquired::Spent);
     }
-    assert!(!is_held(&*fixture.store, &lease.key).await);
+    assert!(!is_held(&*bench.store, &lease.key).await);
 }
 
-pub(super) async fn a_lost_answer_is_found_again<S: Store>(fixture: &Fixture<S>) {
-    let store = fault_store(fixture).await;
+pub(super) async fn a_lost_answer_is_found_again<S: Store>(bench: &Bench<S>) {
+    let store = fault_store(bench).await;
     store.faults().once(Verb::Acquire, Fault::LoseAnswer);
-    let lease = fixture.lease("lost");
+    let lease = bench.lease("lost");
     assert!(store.acquire_one(&lease).await.is_err_and(|error| error.is_unknown()));
-    let first = fixture
+    let first = bench
         .store
         .inspect(&lease.key)
         .await
@@ -73,28 +73,28 @@ pub(super) async fn a_lost_answer_is_found_again<S: Store>(fixture: &Fixture<S>)
     must_acquire(&store, &rival(&lease)).await;
 }
 
-pub(super) async fn a_late_acquire_of_a_finished_attempt_is_refused<S: Store>(fixture: &Fixture<S>) {
-    let store = fault_store(fixture).await;
+pub(super) async fn a_late_acquire_of_a_finished_attempt_is_refused<S: Store>(bench: &Bench<S>) {
+    let store = fault_store(bench).await;
     store.faults().once(Verb::Acquire, Fault::Repeat(DELAY));
-    let lease = fixture.lease("undead");
+    let lease = bench.lease("undead");
     must_acquire(&store, &lease).await;
     store.release_one(&lease, None).await.unwrap();
     wait_for_duplicates().await;
-    assert!(!is_held(&*fixture.store, &lease.key).await, "a late duplicate revived the lease");
+    assert!(!is_held(&*bench.store, &lease.key).await, "a late duplicate revived the lease");
 }
 
-pub(super) async fn a_late_renewal_revives_nothing<S: Store>(fixture: &Fixture<S>) {
-    let store = fault_store(fixture).await;
+pub(super) async fn a_late_renewal_revives_nothing<S: Store>(bench: &Bench<S>) {
+    let store = fault_store(bench).await;
     store.faults().once(Verb::Renew, Fault::Repeat(DELAY));
-    let lease = fixture.lease("undead");
+    let lease = bench.lease("undead");
     must_acquire(&store, &lease).await;
     store.renew(&lease).await.unwrap();
     store.release_one(&lease, None).await.unwrap();
     wait_for_duplicates().await;
-    assert!(!is_held(&*fixture.store, &lease.key).await);
+    assert!(!is_held(&*bench.store, &lease.key).await);
 
     // Nor does a late renewal extend another owner's lease.
-    let (first, second) = (fixture.lease("next"), fixture.short_lease("next"));
+    let (first, second) = (bench.lease("next"), bench.short_lease("next"));
     store.faults().once(Verb::Renew, Fault::Repeat(DELAY));
     must_acquire(&store, &first).await;
     store.renew(&first).await.unwrap();
@@ -102,7 +102,7 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(fixture: &Fixture<S
     let sent = std::time::Instant::now();
     must_acquire(&store, &second).await;
     wait_for_duplicates().await;
-    match fixture.store.acquire_one(&rival(&second)).await.unwrap() {
+    match bench.store.acquire_one(&rival(&second)).await.unwrap() {
         Acquired::Taken { remaining, .. } => assert!(remaining <= second.ttl, "{remaining:?}"),
         Acquired::Granted { .. } => {
             let age = sent.elapsed();
@@ -112,34 +112,34 @@ pub(super) async fn a_late_renewal_revives_nothing<S: Store>(fixture: &Fixture<S
     }
 }
 
-pub(super) async fn a_late_release_frees_nobody_elses_lease<S: Store>(fixture: &Fixture<S>) {
-    let store = fault_store(fixture).await;
+pub(super) async fn a_late_release_frees_nobody_elses_lease<S: Store>(bench: &Bench<S>) {
+    let store = fault_store(bench).await;
     store.faults().once(Verb::Release, Fault::Repeat(DELAY));
-    let (first, second) = (fixture.lease("handed"), fixture.lease("handed"));
+    let (first, second) = (bench.lease("handed"), bench.lease("handed"));
     must_acquire(&store, &first).await;
     store.release_one(&first, None).await.unwrap();
     must_acquire(&store, &second).await;
     wait_for_duplicates().await;
-    assert_busy(&*fixture.store, &rival(&second)).await;
+    assert_busy(&*bench.store, &rival(&second)).await;
     assert!(matches!(store.renew(&second).await.unwrap(), Renewed::Renewed { .. }));
 }
 
-pub(super) async fn a_shorter_renewal_that_lands_late_shortens_nothing<S: Store>(fixture: &Fixture<S>) {
-    let store = fault_store(fixture).await;
-    let lease = fixture.short_lease("renewed");
-    let (short, long) = (lease.clone(), Lease { ttl: fixture.lease("").ttl, ..lease.clone() });
+pub(super) async fn a_shorter_renewal_that_lands_late_shortens_nothing<S: Store>(bench: &Bench<S>) {
+    let store = fault_store(bench).await;
+    let lease = bench.short_lease("renewed");
+    let (short, long) = (lease.clone(), Lease { ttl: bench.lease("").ttl, ..lease.clone() });
     must_acquire(&store, &lease).await;
     store.faults().once(Verb::Renew, Fault::LateRequest(DELAY));
     let (late, prompt) = tokio::join!(store.renew(&short), async {
         // Let the other renewal be sent first, so that it gets the fault.
         tokio::task::yield_now().await;
-        fixture.store.renew(&long).await
+        bench.store.renew(&long).await
     });
     assert!(matches!(prompt.unwrap(), Renewed::Renewed { .. }));
     let Ok(Renewed::Renewed { remaining }) = late else { panic!("the lease should still be live") };
     assert!(remaining > lease.ttl * 2, "{remaining:?}");
-    assert!(assert_busy(&*fixture.store, &rival(&lease)).await > lease.ttl * 2);
+    assert!(assert_busy(&*bench.store, &rival(&lease)).await > lease.ttl * 2);
     // By then the lease would have expired, had the store kept the shorter TTL.
     tokio::time::sleep(lease.ttl * 2).await;
-    assert_busy(&*fixture.store, &rival(&lease)).await;
+    assert_busy(&*bench.store, &rival(&lease)).await;
 }

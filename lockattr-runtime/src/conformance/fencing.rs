@@ -2,27 +2,27 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::fixture::{Fixture, eventually, must_acquire, rival, take_over};
+use super::fixture::{Bench, eventually, must_acquire, rival, take_over};
 use crate::lease::{FencingToken, Lease, Renewed};
 use crate::store::{Store, StoreExt as _};
 
-pub(super) async fn tokens_grow_over_release_expiry_and_force<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let first = fixture.lease("growing");
+pub(super) async fn tokens_grow_over_release_expiry_and_force<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let first = bench.lease("growing");
     let mut tokens = vec![must_acquire(store, &first).await];
     store.release_one(&first, None).await.unwrap();
-    let second = fixture.short_lease("growing");
+    let second = bench.short_lease("growing");
     tokens.push(must_acquire(store, &second).await);
-    let third = fixture.lease("growing");
+    let third = bench.lease("growing");
     tokens.push(take_over(store, &third).await);
     store.force_release(&third.key, tokens[2]).await.unwrap();
     tokens.push(must_acquire(store, &rival(&third)).await);
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
 }
 
-pub(super) async fn tokens_grow_after_the_record_was_collected<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("forgotten");
+pub(super) async fn tokens_grow_after_the_record_was_collected<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("forgotten");
     let token = must_acquire(store, &lease).await;
     store.release_one(&lease, None).await.unwrap();
     eventually("the record to be collected", async || {
@@ -33,8 +33,8 @@ pub(super) async fn tokens_grow_after_the_record_was_collected<S: Store>(fixture
     assert!(must_acquire(store, &rival(&lease)).await > token);
 }
 
-pub(super) async fn a_token_is_an_exact_double<S: Store>(fixture: &Fixture<S>) {
-    let token = must_acquire(&*fixture.store, &fixture.lease("double")).await.get();
+pub(super) async fn a_token_is_an_exact_double<S: Store>(bench: &Bench<S>) {
+    let token = must_acquire(&*bench.store, &bench.lease("double")).await.get();
     assert!(token < 1 << 53, "{token}");
     // Tokens must come from the clock, because a counter would restart on a server that has lost its data.
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
@@ -42,9 +42,9 @@ pub(super) async fn a_token_is_an_exact_double<S: Store>(fixture: &Fixture<S>) {
     assert!(u128::from(token) > min, "token {token} is less than the Unix time in microseconds");
 }
 
-pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = Lease { tokens: 1000, ..fixture.lease("block") };
+pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = Lease { tokens: 1000, ..bench.lease("block") };
     let first = must_acquire(store, &lease).await;
     assert_eq!(
         must_acquire(store, &lease).await,
@@ -61,9 +61,9 @@ pub(super) async fn a_block_of_tokens_is_the_holders_alone<S: Store>(fixture: &F
     assert!(must_acquire(store, &rival(&lease)).await.get() > first.get() + 999);
 }
 
-pub(super) async fn a_grant_honours_the_token_floor<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("floor");
+pub(super) async fn a_grant_honours_the_token_floor<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("floor");
     let usual = must_acquire(store, &lease).await.get();
     store.release_one(&lease, None).await.unwrap();
     let floor = usual + 1_000_000_000_000;
@@ -74,9 +74,9 @@ pub(super) async fn a_grant_honours_the_token_floor<S: Store>(fixture: &Fixture<
     assert!(must_acquire(store, &rival(&lease)).await.get() > token);
 }
 
-pub(super) async fn a_renewal_honours_the_token_floor<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("floor");
+pub(super) async fn a_renewal_honours_the_token_floor<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("floor");
     let token = must_acquire(store, &lease).await.get();
     let lifted = Lease { token_floor: Some(token + 1000), ..lease.clone() };
     assert!(matches!(store.renew(&lifted).await.unwrap(), Renewed::Renewed { .. }));
@@ -90,10 +90,10 @@ pub(super) async fn a_renewal_honours_the_token_floor<S: Store>(fixture: &Fixtur
     assert!(must_acquire(store, &rival(&lease)).await.get() > token + 1000);
 }
 
-pub(super) async fn a_token_floor_moves_the_whole_block<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn a_token_floor_moves_the_whole_block<S: Store>(bench: &Bench<S>) {
     const AHEAD: u64 = 1_000_000_000_000;
-    let store = &*fixture.store;
-    let lease = Lease { tokens: 10, ..fixture.lease("floor") };
+    let store = &*bench.store;
+    let lease = Lease { tokens: 10, ..bench.lease("floor") };
     let last = async || {
         store.inspect(&lease.key).await.unwrap().expect("a granted key should have a record").token.get()
     };

@@ -20,10 +20,10 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 type OpenFn<S> = Arc<dyn Fn(String) -> BoxFuture<'static, S> + Send + Sync>;
 /// A type-erased case.
-type CaseFn = for<'a> fn(&'a Fixture<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
+type CaseFn = for<'a> fn(&'a Bench<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 /// The fixture for a conformance test.
-pub struct Fixture<S> {
+pub struct Bench<S> {
     pub(super) store: Arc<S>,
     pub(super) test: &'static str,
     pub(super) prefix: String,
@@ -31,9 +31,9 @@ pub struct Fixture<S> {
     storage: &'static str,
 }
 
-impl<S> fmt::Debug for Fixture<S> {
+impl<S> fmt::Debug for Bench<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Fixture").field("test", &self.test).finish_non_exhaustive()
+        f.debug_struct("Bench").field("test", &self.test).finish_non_exhaustive()
     }
 }
 
@@ -79,7 +79,7 @@ fn run_erased(
     let case = AssertUnwindSafe(|| {
         block_on(async {
             let store = Arc::new(open(storage.to_owned()).await);
-            case(&Fixture { store, test, prefix, open, storage }).await;
+            case(&Bench { store, test, prefix, open, storage }).await;
         });
     });
     match catch_unwind(case) {
@@ -100,7 +100,7 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> T {
         .block_on(work)
 }
 
-impl<S: Store> Fixture<S> {
+impl<S: Store> Bench<S> {
     /// Opens another handle on the same storage.
     pub(super) fn new_handle(&self) -> impl Future<Output = S> + Send + use<S> {
         (self.open)(self.storage.to_owned())

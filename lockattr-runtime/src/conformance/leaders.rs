@@ -4,16 +4,16 @@ use std::future::pending;
 
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::fixture::{Fixture, WAIT_TIMEOUT};
+use super::fixture::{Bench, WAIT_TIMEOUT};
 use super::locker::locker;
 use crate::store::Store;
 
-pub(super) async fn a_successor_leads_after_a_shutdown<S: Store>(fixture: &Fixture<S>) {
-    let candidates = [locker(fixture).await, locker(fixture).await];
+pub(super) async fn a_successor_leads_after_a_shutdown<S: Store>(bench: &Bench<S>) {
+    let candidates = [locker(bench).await, locker(bench).await];
     let (terms, mut elected) = unbounded_channel();
     for (number, candidate) in candidates.iter().enumerate() {
         let (terms, election) = (terms.clone(), candidate.lock("k").label(number.to_string()));
-        tokio::spawn(election.expires(fixture.lease("k").ttl).lead(async move |leader| {
+        tokio::spawn(election.expires(bench.lease("k").ttl).lead(async move |leader| {
             terms.send((number, leader.token())).unwrap();
             pending::<()>().await;
         }));

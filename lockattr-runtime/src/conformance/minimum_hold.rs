@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use super::fixture::{
-    Fixture, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free,
+    Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free,
 };
 use crate::lease::{Acquired, Forced, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 use crate::time::Moment;
 
-pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("kept");
-    let keep = fixture.short_lease("").ttl;
+pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("kept");
+    let keep = bench.short_lease("").ttl;
     let sent = Moment::now();
     let token = must_acquire(store, &lease).await;
     assert_eq!(store.release_one(&lease, Some(keep)).await.unwrap(), Released::Released);
@@ -22,9 +22,9 @@ pub(super) async fn a_kept_key_is_taken_until_its_time_and_then_free<S: Store>(f
     assert!(next > token);
 }
 
-pub(super) async fn a_kept_key_has_no_owner<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("kept");
+pub(super) async fn a_kept_key_has_no_owner<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("kept");
     let token = must_acquire(store, &lease).await;
     store.release_one(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
@@ -39,22 +39,22 @@ pub(super) async fn a_kept_key_has_no_owner<S: Store>(fixture: &Fixture<S>) {
     let record = store.inspect(&lease.key).await.unwrap().expect("a reserved key should have a record");
     assert_eq!(record.token, token);
     assert!(matches!(record.state, RecordState::Kept { remaining } if remaining <= lease.ttl), "{record:?}");
-    let listed = store.list(ListRequest::new(&fixture.prefix, None, 10)).await.unwrap();
+    let listed = store.list(ListRequest::new(&bench.prefix, None, 10)).await.unwrap();
     assert!(matches!(listed[..], [ref record] if matches!(record.state, RecordState::Kept { .. })));
 }
 
-pub(super) async fn a_kept_key_needs_no_lock_delay<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("kept");
+pub(super) async fn a_kept_key_needs_no_lock_delay<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("kept");
     must_acquire(store, &lease).await;
-    store.release_one(&lease, Some(fixture.short_lease("").ttl)).await.unwrap();
+    store.release_one(&lease, Some(bench.short_lease("").ttl)).await.unwrap();
     take_over(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await;
 }
 
-pub(super) async fn keep_counts_from_the_grant<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("kept");
-    let keep = fixture.short_lease("").ttl;
+pub(super) async fn keep_counts_from_the_grant<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("kept");
+    let keep = bench.short_lease("").ttl;
     must_acquire(store, &lease).await;
     let granted = Moment::now();
     eventually("the minimum hold to end", async || (Moment::now().since(granted) > keep).then_some(())).await;
@@ -62,9 +62,9 @@ pub(super) async fn keep_counts_from_the_grant<S: Store>(fixture: &Fixture<S>) {
     must_acquire(store, &rival(&lease)).await;
 }
 
-pub(super) async fn a_second_release_changes_no_keep<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let (kept, freed) = (fixture.lease("kept"), fixture.lease("freed"));
+pub(super) async fn a_second_release_changes_no_keep<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let (kept, freed) = (bench.lease("kept"), bench.lease("freed"));
     must_acquire(store, &kept).await;
     store.release_one(&kept, Some(kept.ttl)).await.unwrap();
     assert_eq!(store.release_one(&kept, None).await.unwrap(), Released::AlreadyReleased);
@@ -76,9 +76,9 @@ pub(super) async fn a_second_release_changes_no_keep<S: Store>(fixture: &Fixture
     must_acquire(store, &rival(&freed)).await;
 }
 
-pub(super) async fn a_kept_key_can_be_forced<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("kept");
+pub(super) async fn a_kept_key_can_be_forced<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("kept");
     let token = must_acquire(store, &lease).await;
     store.release_one(&lease, Some(lease.ttl)).await.unwrap();
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
@@ -86,9 +86,9 @@ pub(super) async fn a_kept_key_can_be_forced<S: Store>(fixture: &Fixture<S>) {
     assert!(must_acquire(store, &rival(&lease)).await > token);
 }
 
-pub(super) async fn a_lost_lease_is_not_kept<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.short_lease("lost");
+pub(super) async fn a_lost_lease_is_not_kept<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.short_lease("lost");
     must_acquire(store, &lease).await;
     wait_until_free(store, &lease.key).await;
     let response = store.release_one(&lease, Some(Duration::from_secs(600))).await.unwrap();
@@ -97,30 +97,30 @@ pub(super) async fn a_lost_lease_is_not_kept<S: Store>(fixture: &Fixture<S>) {
     must_acquire(store, &rival(&lease)).await;
 }
 
-pub(super) async fn a_late_success_is_kept<S: Store>(fixture: &Fixture<S>) {
-    check_late_success(fixture, Mode::Exclusive).await;
+pub(super) async fn a_late_success_is_kept<S: Store>(bench: &Bench<S>) {
+    check_late_success(bench, Mode::Exclusive).await;
 }
 
-pub(super) async fn a_late_success_of_a_reader_is_kept<S: Store>(fixture: &Fixture<S>) {
-    check_late_success(fixture, Mode::Shared).await;
+pub(super) async fn a_late_success_of_a_reader_is_kept<S: Store>(bench: &Bench<S>) {
+    check_late_success(bench, Mode::Shared).await;
 }
 
-async fn check_late_success<S: Store>(fixture: &Fixture<S>, mode: Mode) {
-    let (store, next) = (&*fixture.store, fixture.lease("late"));
-    let lease = Lease { mode, ..fixture.short_lease("late") };
+async fn check_late_success<S: Store>(bench: &Bench<S>, mode: Mode) {
+    let (store, next) = (&*bench.store, bench.lease("late"));
+    let lease = Lease { mode, ..bench.short_lease("late") };
     must_acquire(store, &lease).await;
     wait_until_expired(store, &lease).await;
     let success = Lease { is_success: true, ..lease };
     assert_eq!(store.release_one(&success, Some(next.ttl)).await.unwrap(), Released::Released);
     if store.supports(Feature::LateSuccess) {
-        assert_kept(&fixture.new_handle().await, &next).await;
+        assert_kept(&bench.new_handle().await, &next).await;
     }
 }
 
-pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(fixture: &Fixture<S>) {
-    let (store, keep) = (&*fixture.store, fixture.lease("").ttl);
-    let first = fixture.short_lease("a");
-    let leases = [first.clone(), Lease { key: fixture.key("b"), ..first }];
+pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(bench: &Bench<S>) {
+    let (store, keep) = (&*bench.store, bench.lease("").ttl);
+    let first = bench.short_lease("a");
+    let leases = [first.clone(), Lease { key: bench.key("b"), ..first }];
     for lease in &leases {
         must_acquire(store, lease).await;
     }
@@ -130,14 +130,14 @@ pub(super) async fn a_late_success_keeps_all_its_keys<S: Store>(fixture: &Fixtur
     let successes = leases.map(|lease| Lease { is_success: true, ..lease });
     assert_eq!(store.release_many(&successes, Some(keep)).await.unwrap(), Released::Released);
     if store.supports(Feature::LateSuccess) {
-        assert_kept(store, &fixture.lease("a")).await;
-        assert_kept(store, &fixture.lease("b")).await;
+        assert_kept(store, &bench.lease("a")).await;
+        assert_kept(store, &bench.lease("b")).await;
     }
 }
 
-pub(super) async fn a_late_success_does_not_disturb_its_successor<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let (lease, next) = (fixture.short_lease("late"), fixture.lease("late"));
+pub(super) async fn a_late_success_does_not_disturb_its_successor<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let (lease, next) = (bench.short_lease("late"), bench.lease("late"));
     must_acquire(store, &lease).await;
     take_over(store, &next).await;
     let success = Lease { is_success: true, ..lease };
@@ -162,12 +162,12 @@ async fn assert_kept<S: Store>(store: &S, next: &Lease) {
 }
 
 /// Dropping the handle simulates the end of its process, including any session that the store keeps for it.
-pub(super) async fn a_minimum_hold_outlasts_its_process<S: Store>(fixture: &Fixture<S>) {
-    let lease = fixture.lease("kept");
-    let other = fixture.new_handle().await;
+pub(super) async fn a_minimum_hold_outlasts_its_process<S: Store>(bench: &Bench<S>) {
+    let lease = bench.lease("kept");
+    let other = bench.new_handle().await;
     must_acquire(&other, &lease).await;
     assert_eq!(other.release_one(&lease, Some(lease.ttl)).await.unwrap(), Released::Released);
     drop(other);
-    tokio::time::sleep(fixture.short_lease("").ttl * 2).await;
-    assert_busy(&*fixture.store, &rival(&lease)).await;
+    tokio::time::sleep(bench.short_lease("").ttl * 2).await;
+    assert_busy(&*bench.store, &rival(&lease)).await;
 }

@@ -105,7 +105,7 @@ mod waitlist;
 mod watching;
 mod windows;
 
-pub use fixture::Fixture;
+pub use fixture::Bench;
 #[doc(hidden)]
 pub use fixture::run;
 use suite::suite;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::fixture::{Fixture, eventually, is_held, must_acquire, rival, state, wait_until_free};
+use super::fixture::{Bench, eventually, is_held, must_acquire, rival, state, wait_until_free};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Owner, RecordState, Released, Renewed};
 use crate::store::{Feature, ListRequest, Store, StoreExt as _};
 
-pub(super) async fn inspect_shows_what_a_key_is<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("seen");
+pub(super) async fn inspect_shows_what_a_key_is<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("seen");
     assert_eq!(store.inspect(&lease.key).await.unwrap(), None);
     let token = must_acquire(store, &lease).await;
     eventually("the record's age to increase", async || {
@@ -24,22 +24,21 @@ pub(super) async fn inspect_shows_what_a_key_is<S: Store>(fixture: &Fixture<S>) 
     assert!(matches!(state(store, &lease.key).await, None | Some(RecordState::Free)));
 }
 
-pub(super) async fn list_shows_what_is_not_free<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let (held, freed, expired) =
-        (fixture.lease("held"), fixture.lease("freed"), fixture.short_lease("expired"));
+pub(super) async fn list_shows_what_is_not_free<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let (held, freed, expired) = (bench.lease("held"), bench.lease("freed"), bench.short_lease("expired"));
     let token = must_acquire(store, &held).await;
     must_acquire(store, &freed).await;
     must_acquire(store, &expired).await;
     store.release_one(&freed, None).await.unwrap();
     wait_until_free(store, &expired.key).await;
-    let listed = store.list(ListRequest::new(&fixture.prefix, None, 10)).await.unwrap();
+    let listed = store.list(ListRequest::new(&bench.prefix, None, 10)).await.unwrap();
     assert_eq!(listed.len(), 1, "{listed:?}");
     assert_eq!((&listed[0].key, listed[0].token), (&held.key, token));
     assert!(matches!(&listed[0].state, RecordState::Held { holder, .. } if *holder == held.holder));
-    assert_eq!(store.list(ListRequest::new(&fixture.prefix, Some(&held.key), 10)).await.unwrap(), []);
-    assert_eq!(store.list(ListRequest::new(&fixture.key("nothing"), None, 10)).await.unwrap(), []);
-    assert_eq!(store.list(ListRequest::new(&fixture.prefix, None, 0)).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.prefix, Some(&held.key), 10)).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.key("nothing"), None, 10)).await.unwrap(), []);
+    assert_eq!(store.list(ListRequest::new(&bench.prefix, None, 0)).await.unwrap(), []);
     // The empty prefix is everything in the storage.
     assert!(
         store
@@ -51,18 +50,16 @@ pub(super) async fn list_shows_what_is_not_free<S: Store>(fixture: &Fixture<S>) 
     );
 }
 
-pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     assert!(store.supports(Feature::RecentRuns), "the `recent_runs` row requires `Feature::RecentRuns`");
     let list = async |after: Option<&str>, limit: usize, within: Duration| {
-        let page = store
-            .list(ListRequest::new(&fixture.prefix, after, limit).with_recent_runs(within))
-            .await
-            .unwrap();
+        let page =
+            store.list(ListRequest::new(&bench.prefix, after, limit).with_recent_runs(within)).await.unwrap();
         page.into_iter().map(|record| record.key).collect::<Vec<_>>()
     };
     let hour = Duration::from_hours(1);
-    let [freed, mut failed, held] = ["a", "b", "c"].map(|name| fixture.lease(name));
+    let [freed, mut failed, held] = ["a", "b", "c"].map(|name| bench.lease(name));
     if store.supports(Feature::RerunFailed) {
         // A failed run gives its window back, which must not make it look old.
         (failed.owner, failed.once_per) = (Owner::random().into_provisional(), Some(24 * hour));
@@ -86,9 +83,9 @@ pub(super) async fn free_keys_with_recent_runs_are_listed<S: Store>(fixture: &Fi
     .await;
 }
 
-pub(super) async fn force_needs_the_observed_token<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("stuck");
+pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("stuck");
     let token = must_acquire(store, &lease).await;
     for wrong in [token.get() - 1, token.get() + 1, 0] {
         let response = store.force_release(&lease.key, FencingToken::new(wrong)).await.unwrap();
@@ -106,9 +103,9 @@ pub(super) async fn force_needs_the_observed_token<S: Store>(fixture: &Fixture<S
     assert!(is_held(store, &lease.key).await);
 }
 
-pub(super) async fn a_forced_attempt_is_over_for_good<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.lease("forced");
+pub(super) async fn a_forced_attempt_is_over_for_good<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.lease("forced");
     let token = must_acquire(store, &lease).await;
     store.force_release(&lease.key, token).await.unwrap();
     assert_eq!(store.renew(&lease).await.unwrap(), Renewed::Lost);
@@ -122,9 +119,9 @@ pub(super) async fn a_forced_attempt_is_over_for_good<S: Store>(fixture: &Fixtur
     assert!(is_held(store, &lease.key).await);
 }
 
-pub(super) async fn an_expired_lease_can_be_forced<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let lease = fixture.short_lease("expired");
+pub(super) async fn an_expired_lease_can_be_forced<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let lease = bench.short_lease("expired");
     let token = must_acquire(store, &lease).await;
     wait_until_free(store, &lease.key).await;
     // The expired lease still blocks requests that have a lock delay.
@@ -135,15 +132,15 @@ pub(super) async fn an_expired_lease_can_be_forced<S: Store>(fixture: &Fixture<S
     );
 }
 
-pub(super) async fn force_of_an_unknown_key_creates_nothing<S: Store>(fixture: &Fixture<S>) {
-    let key = fixture.key("unknown");
-    assert_eq!(fixture.store.force_release(&key, FencingToken::new(0)).await.unwrap(), Forced::Changed);
-    assert_eq!(fixture.store.force_release(&key, FencingToken::new(1)).await.unwrap(), Forced::Changed);
-    assert_eq!(fixture.store.inspect(&key).await.unwrap(), None);
+pub(super) async fn force_of_an_unknown_key_creates_nothing<S: Store>(bench: &Bench<S>) {
+    let key = bench.key("unknown");
+    assert_eq!(bench.store.force_release(&key, FencingToken::new(0)).await.unwrap(), Forced::Changed);
+    assert_eq!(bench.store.force_release(&key, FencingToken::new(1)).await.unwrap(), Forced::Changed);
+    assert_eq!(bench.store.inspect(&key).await.unwrap(), None);
 }
 
-pub(super) async fn audit_and_bounds_answer<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn audit_and_bounds_answer<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let audit = store.audit().await.unwrap();
     assert!(audit.findings.iter().all(|finding| !finding.text.is_empty() && finding.level >= audit.level));
     let range = store.info().ttl_range;

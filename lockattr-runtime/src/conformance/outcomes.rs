@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fixture::{Fixture, assert_busy, must_acquire, rival, take_over, wait_until_free};
+use super::fixture::{Bench, assert_busy, must_acquire, rival, take_over, wait_until_free};
 use super::windows::long_window;
 use crate::lease::{Lease, Released, RunOutcome};
 use crate::store::{Feature, Store, StoreExt as _};
@@ -19,10 +19,10 @@ async fn assert_outcome(store: &impl Store, key: &str, expected: RunOutcome) {
     }
 }
 
-pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     for (name, outcome) in [("succeeded", RunOutcome::Succeeded), ("failed", RunOutcome::Failed)] {
-        let run = scheduled(fixture.lease(name));
+        let run = scheduled(bench.lease(name));
         let token = must_acquire(store, &run).await;
         assert_outcome(store, &run.key, RunOutcome::Running).await;
 
@@ -37,40 +37,40 @@ pub(super) async fn a_scheduled_run_uses_its_window_however_it_ends<S: Store>(fi
         assert_outcome(store, &run.key, outcome).await;
         assert_busy(store, &scheduled(rival(&run))).await;
 
-        assert!(take_over(store, &fixture.lease(name)).await > token);
+        assert!(take_over(store, &bench.lease(name)).await > token);
     }
 }
 
-pub(super) async fn an_extra_run_records_its_outcome_and_changes_no_window<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn an_extra_run_records_its_outcome_and_changes_no_window<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let run = async |lease: Lease, outcome| {
         must_acquire(store, &lease).await;
         let is_success = outcome == RunOutcome::Succeeded;
         store.release_one(&Lease { is_success, ..lease.clone() }, None).await.unwrap();
         assert_outcome(store, &lease.key, outcome).await;
     };
-    let extra = || Lease { once_per: None, ..scheduled(fixture.lease("job")) };
+    let extra = || Lease { once_per: None, ..scheduled(bench.lease("job")) };
 
     run(extra(), RunOutcome::Failed).await;
-    let last_run = store.inspect(&fixture.key("job")).await.unwrap().and_then(|record| record.last_run);
+    let last_run = store.inspect(&bench.key("job")).await.unwrap().and_then(|record| record.last_run);
     // A store that implements the rules itself cannot tell an extra run from a holder before the job's first run.
     if last_run.is_some_and(|run| run.records_outcome) {
         run(extra(), RunOutcome::Succeeded).await;
-        run(scheduled(fixture.lease("job")), RunOutcome::Succeeded).await;
+        run(scheduled(bench.lease("job")), RunOutcome::Succeeded).await;
         run(extra(), RunOutcome::Failed).await;
     }
-    assert_busy(store, &scheduled(fixture.lease("job"))).await;
+    assert_busy(store, &scheduled(bench.lease("job"))).await;
 }
 
-pub(super) async fn a_crashed_or_unused_run_is_no_success<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_crashed_or_unused_run_is_no_success<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
 
-    let unused = scheduled(fixture.lease("unused"));
+    let unused = scheduled(bench.lease("unused"));
     must_acquire(store, &unused).await;
     store.release_one(&unused.clone_with_window_unused(), None).await.unwrap();
     assert_outcome(store, &unused.key, RunOutcome::Unknown).await;
 
-    let run = scheduled(fixture.short_lease("cut-off"));
+    let run = scheduled(bench.short_lease("cut-off"));
     must_acquire(store, &run).await;
     wait_until_free(store, &run.key).await;
     assert_outcome(store, &run.key, RunOutcome::Expired).await;

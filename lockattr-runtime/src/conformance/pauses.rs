@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::fixture::{
-    Fixture, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free,
+    Bench, assert_busy, eventually, must_acquire, rival, state, take_over, wait_until_free,
 };
 use super::windows::long_window;
 use crate::lease::{
@@ -18,11 +18,11 @@ const HOUR: Duration = Duration::from_hours(1);
 const YEAR: Duration = Duration::from_hours(366 * 24);
 
 /// A locker on another handle, if the store can pause. If not, checks that the locker reports `Unsupported`.
-async fn locker_if_supported<S: Store>(fixture: &Fixture<S>) -> Option<Locker> {
-    let locker = Locker::new(fixture.new_handle().await).prefix(&fixture.prefix).unwrap();
-    if let Some(response) = fixture.store.pause(&fixture.key("never"), HOUR).await.unwrap() {
+async fn locker_if_supported<S: Store>(bench: &Bench<S>) -> Option<Locker> {
+    let locker = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
+    if let Some(response) = bench.store.pause(&bench.key("never"), HOUR).await.unwrap() {
         assert_eq!(response, Paused::NoWindow);
-        return fixture.store.supports(Feature::OncePer).then_some(locker);
+        return bench.store.supports(Feature::OncePer).then_some(locker);
     }
 
     for result in [locker.pause("never", HOUR).await, locker.resume("never").await] {
@@ -41,9 +41,9 @@ fn standby(store: &impl Store, like: &Lease) -> Lease {
     Lease { owner, ..like.clone() }
 }
 
-async fn succeed_and_pause<S: Store>(fixture: &Fixture<S>, name: &str) -> Lease {
-    let store = &*fixture.store;
-    let run = standby(store, &Lease { once_per: Some(long_window()), ..fixture.lease(name) });
+async fn succeed_and_pause<S: Store>(bench: &Bench<S>, name: &str) -> Lease {
+    let store = &*bench.store;
+    let run = standby(store, &Lease { once_per: Some(long_window()), ..bench.lease(name) });
     must_acquire(store, &run).await;
     store.release_one(&Lease { is_success: true, ..run.clone() }, None).await.unwrap();
 
@@ -73,21 +73,21 @@ async fn send_late_requests(store: &impl Store, run: &Lease) {
     }
 }
 
-pub(super) async fn only_an_idle_job_can_be_paused<S: Store>(fixture: &Fixture<S>) {
-    let Some(locker) = locker_if_supported(fixture).await else { return };
-    let store = &*fixture.store;
+pub(super) async fn only_an_idle_job_can_be_paused<S: Store>(bench: &Bench<S>) {
+    let Some(locker) = locker_if_supported(bench).await else { return };
+    let store = &*bench.store;
 
-    let plain = fixture.lease("plain");
+    let plain = bench.lease("plain");
     must_acquire(store, &plain).await;
     store.release_one(&plain, None).await.unwrap();
     assert_eq!(locker.pause("plain", HOUR).await.unwrap(), Paused::NoWindow);
     must_acquire(store, &rival(&plain)).await;
 
-    let run = Lease { once_per: Some(long_window()), ..fixture.lease("job") };
+    let run = Lease { once_per: Some(long_window()), ..bench.lease("job") };
     let assert_left_alone = async || {
         assert_eq!(locker.pause("job", HOUR).await.unwrap(), Paused::Held);
         assert_eq!(locker.resume("job").await.unwrap(), Paused::NotPaused);
-        assert_busy(store, &fixture.lease("job")).await;
+        assert_busy(store, &bench.lease("job")).await;
     };
     let token = must_acquire(store, &run).await;
     assert_left_alone().await;
@@ -99,16 +99,16 @@ pub(super) async fn only_an_idle_job_can_be_paused<S: Store>(fixture: &Fixture<S
     }
 }
 
-pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(fixture: &Fixture<S>) {
-    let Some(locker) = locker_if_supported(fixture).await else { return };
-    let store = &*fixture.store;
-    succeed_and_pause(fixture, "job").await;
+pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(bench: &Bench<S>) {
+    let Some(locker) = locker_if_supported(bench).await else { return };
+    let store = &*bench.store;
+    succeed_and_pause(bench, "job").await;
 
     for (feature, mode) in
         [(Feature::Shared, Mode::Shared), (Feature::Permits, Mode::Permits(NonZeroU32::MIN))]
     {
         if store.supports(feature) {
-            assert_paused(store, &Lease { mode, ..fixture.lease("job") }).await;
+            assert_paused(store, &Lease { mode, ..bench.lease("job") }).await;
         }
     }
 
@@ -122,7 +122,7 @@ pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(fixtur
     }
 
     if store.supports(Feature::Keep) {
-        let other = fixture.lease("b");
+        let other = bench.lease("b");
         must_acquire(store, &other).await;
         store.release_one(&other, Some(HOUR)).await.unwrap();
         let error =
@@ -131,10 +131,10 @@ pub(super) async fn a_pause_blocks_every_call_and_is_never_done<S: Store>(fixtur
     }
 }
 
-pub(super) async fn no_other_request_ends_a_pause_or_erases_its_run<S: Store>(fixture: &Fixture<S>) {
-    let Some(locker) = locker_if_supported(fixture).await else { return };
-    let store = &*fixture.store;
-    let run = succeed_and_pause(fixture, "job").await;
+pub(super) async fn no_other_request_ends_a_pause_or_erases_its_run<S: Store>(bench: &Bench<S>) {
+    let Some(locker) = locker_if_supported(bench).await else { return };
+    let store = &*bench.store;
+    let run = succeed_and_pause(bench, "job").await;
     let token = store.inspect(&run.key).await.unwrap().unwrap().token;
 
     assert_eq!(locker.force_release("job", token).await.unwrap(), Forced::Paused);
@@ -157,27 +157,27 @@ pub(super) async fn no_other_request_ends_a_pause_or_erases_its_run<S: Store>(fi
     assert_eq!(locker.resume("job").await.unwrap(), Paused::NotPaused);
     assert_outcome(store, &run.key, RunOutcome::Succeeded).await;
     assert_busy(store, &standby(store, &run)).await;
-    assert!(must_acquire(store, &fixture.lease("job")).await > token);
+    assert!(must_acquire(store, &bench.lease("job")).await > token);
 }
 
-pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(fixture: &Fixture<S>) {
-    if locker_if_supported(fixture).await.is_none() {
+pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(bench: &Bench<S>) {
+    if locker_if_supported(bench).await.is_none() {
         return;
     }
-    let store = &*fixture.store;
+    let store = &*bench.store;
     let pause = async |run: &Lease, time: Duration| {
         assert_eq!(store.pause(&run.key, time).await.unwrap(), Some(Paused::Changed));
     };
 
     // The window of `brief` ends before its lease, so only the pause keeps its record.
-    let brief = Lease { once_per: Some(Duration::from_secs(1)), ..fixture.short_lease("brief") };
-    let once = Lease { once_per: Some(long_window()), ..fixture.short_lease("once") };
-    let rerun = standby(store, &Lease { key: fixture.key("rerun"), ..once.clone() });
+    let brief = Lease { once_per: Some(Duration::from_secs(1)), ..bench.short_lease("brief") };
+    let once = Lease { once_per: Some(long_window()), ..bench.short_lease("once") };
+    let rerun = standby(store, &Lease { key: bench.key("rerun"), ..once.clone() });
     for crashed in [&brief, &once, &rerun] {
         must_acquire(store, crashed).await;
     }
 
-    let done = succeed_and_pause(fixture, "done").await;
+    let done = succeed_and_pause(bench, "done").await;
     pause(&done, brief.ttl).await;
     eventually("the shortened pause to end", async || {
         (state(store, &done.key).await == Some(RecordState::Free)).then_some(())
@@ -186,7 +186,7 @@ pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(fixt
     let token = store.inspect(&done.key).await.unwrap().unwrap().token;
     assert_eq!(store.force_release(&done.key, token).await.unwrap(), Forced::Changed);
     assert_outcome(store, &done.key, RunOutcome::Succeeded).await;
-    take_over(store, &fixture.lease("done")).await;
+    take_over(store, &bench.lease("done")).await;
 
     for crashed in [&brief, &once, &rerun] {
         wait_until_free(store, &crashed.key).await;

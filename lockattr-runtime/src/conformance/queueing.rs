@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fixture::{
-    Fixture, WAIT_TIMEOUT, assert_busy, eventually, is_held, must_acquire, rival, wait_until_free,
+    Bench, WAIT_TIMEOUT, assert_busy, eventually, is_held, must_acquire, rival, wait_until_free,
 };
 use crate::lease::{Acquired, Lease, Released, Renewed, Turn, Waiting};
 use crate::store::{Store, StoreExt as _, Wake, Watch};
@@ -35,10 +35,10 @@ async fn next_queue_grant(watch: &mut Watch) -> Turn {
     tokio::time::timeout(WAIT_TIMEOUT, turn).await.expect("the queue should grant the key")
 }
 
-pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(fixture: &Fixture<S>) {
-    let (store, other) = (&*fixture.store, fixture.new_handle().await);
+pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(bench: &Bench<S>) {
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let (mut watch, mut others) = (store.watch().unwrap(), other.watch().unwrap());
-    let holder = fixture.lease("in order");
+    let holder = bench.lease("in order");
     let first_token = must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
     let asked = enqueue(&other, &one, &others).await.asked;
@@ -55,10 +55,10 @@ pub(super) async fn a_release_grants_the_key_to_the_first_waiter<S: Store>(fixtu
     assert!(!is_held(store, &holder.key).await);
 }
 
-pub(super) async fn an_owner_has_one_place_and_keeps_it<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn an_owner_has_one_place_and_keeps_it<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let mut watch = store.watch().unwrap();
-    let holder = fixture.lease("one place");
+    let holder = bench.lease("one place");
     must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
     enqueue(store, &one, &watch).await;
@@ -73,10 +73,10 @@ pub(super) async fn an_owner_has_one_place_and_keeps_it<S: Store>(fixture: &Fixt
     assert!(!is_held(store, &holder.key).await);
 }
 
-pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let mut watch = store.watch().unwrap();
-    let holder = fixture.lease("given up");
+    let holder = bench.lease("given up");
     must_acquire(store, &holder).await;
     let (one, two, three) = (rival(&holder), rival(&holder), rival(&holder));
     for lease in [&one, &two, &three] {
@@ -91,10 +91,10 @@ pub(super) async fn a_waiter_that_gave_up_is_passed_over<S: Store>(fixture: &Fix
     assert_eq!(next_queue_grant(&mut watch).await.owner, three.owner);
 }
 
-pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(fixture: &Fixture<S>) {
-    let (store, other) = (&*fixture.store, fixture.new_handle().await);
+pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(bench: &Bench<S>) {
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let (mut watch, others) = (store.watch().unwrap(), other.watch().unwrap());
-    let holder = fixture.lease("gone");
+    let holder = bench.lease("gone");
     must_acquire(store, &holder).await;
     let (one, two) = (rival(&holder), rival(&holder));
     enqueue(&other, &one, &others).await;
@@ -106,10 +106,10 @@ pub(super) async fn a_waiter_out_of_reach_is_passed_over<S: Store>(fixture: &Fix
     assert_eq!(next_queue_grant(&mut watch).await.owner, two.owner);
 }
 
-pub(super) async fn a_place_runs_out<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_place_runs_out<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let watch = store.watch().unwrap();
-    let holder = fixture.lease("run out");
+    let holder = bench.lease("run out");
     must_acquire(store, &holder).await;
     let one = rival(&holder);
     enqueue(store, &one, &watch).await;
@@ -119,10 +119,10 @@ pub(super) async fn a_place_runs_out<S: Store>(fixture: &Fixture<S>) {
     assert!(!is_held(store, &holder.key).await);
 }
 
-pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let mut watch = store.watch().unwrap();
-    let holder = fixture.lease("like any other");
+    let holder = bench.lease("like any other");
     must_acquire(store, &holder).await;
     let mut next = rival(&holder);
     next.tokens = 5;
@@ -139,7 +139,7 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(fixture: &Fixture
     assert_eq!(store.acquire_one(&holder).await.unwrap(), Acquired::Spent);
 
     // A lease that is short enough to wait for could expire during the checks above.
-    let brief = fixture.short_lease("like any other");
+    let brief = bench.short_lease("like any other");
     enqueue(store, &brief, &watch).await;
     store.release_one(&next, None).await.unwrap();
     assert_eq!(next_queue_grant(&mut watch).await.owner, brief.owner);
@@ -147,10 +147,10 @@ pub(super) async fn a_turn_is_a_lease_like_any_other<S: Store>(fixture: &Fixture
     assert_eq!(store.acquire_one(&brief).await.unwrap(), Acquired::Spent);
 }
 
-pub(super) async fn a_kept_key_goes_to_nobody<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_kept_key_goes_to_nobody<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let watch = store.watch().unwrap();
-    let holder = fixture.lease("kept");
+    let holder = bench.lease("kept");
     must_acquire(store, &holder).await;
     let next = rival(&holder);
     enqueue(store, &next, &watch).await;
@@ -159,13 +159,13 @@ pub(super) async fn a_kept_key_goes_to_nobody<S: Store>(fixture: &Fixture<S>) {
     assert_busy(store, &rival(&holder)).await;
 }
 
-pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let watch = store.watch().unwrap();
-    let holder = fixture.lease("several");
+    let holder = bench.lease("several");
     must_acquire(store, &holder).await;
     enqueue(store, &rival(&holder), &watch).await;
-    let several = [rival(&holder), rival(&fixture.lease("several, and another"))]
+    let several = [rival(&holder), rival(&bench.lease("several, and another"))]
         .map(|lease| Lease { waits: LONG_TTL, ..lease });
     store.acquire_many(&several).await.unwrap();
     store.release_one(&holder, None).await.unwrap();
@@ -173,14 +173,14 @@ pub(super) async fn a_waiter_for_several_keys_gets_its_chance<S: Store>(fixture:
     assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
 }
 
-pub(super) async fn a_holder_hears_that_others_wait<S: Store>(fixture: &Fixture<S>) {
-    let (store, other) = (&*fixture.store, fixture.new_handle().await);
+pub(super) async fn a_holder_hears_that_others_wait<S: Store>(bench: &Bench<S>) {
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     let mut watch = store.watch().unwrap();
     // This must also work for a waiter with another watch on the same handle.
     for (name, from) in [("wanted", &other), ("wanted here", store)] {
         let others = from.watch().unwrap();
         // A holder that hands off its lease requests a block of tokens while it waits.
-        let mut holder = fixture.lease(name);
+        let mut holder = bench.lease(name);
         must_acquire(store, &holder).await;
         let next = Lease { tokens: 9, ..rival(&holder) };
         enqueue(store, &next, &watch).await;
@@ -194,10 +194,10 @@ pub(super) async fn a_holder_hears_that_others_wait<S: Store>(fixture: &Fixture<
     }
 }
 
-pub(super) async fn a_waiter_without_a_watch_has_no_place<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_waiter_without_a_watch_has_no_place<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let _watch = store.watch().unwrap();
-    let holder = fixture.lease("not told");
+    let holder = bench.lease("not told");
     must_acquire(store, &holder).await;
     let response = store.join(&rival(&holder), Waiting::new(0, Moment::now(), LONG_TTL)).await.unwrap();
     assert!(matches!(response, Acquired::Taken { queued: false, .. }), "{response:?}");
@@ -205,13 +205,13 @@ pub(super) async fn a_waiter_without_a_watch_has_no_place<S: Store>(fixture: &Fi
     must_acquire(store, &rival(&holder)).await;
 }
 
-pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_turn_that_nobody_hears_of_goes_back<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     // With another watch open, the store keeps listening.
     let _other = store.watch().unwrap();
     for notified_first in [false, true] {
         let mut watch = Some(store.watch().unwrap());
-        let holder = fixture.lease(if notified_first { "told and gone" } else { "gone" });
+        let holder = bench.lease(if notified_first { "told and gone" } else { "gone" });
         must_acquire(store, &holder).await;
         enqueue(store, &rival(&holder), watch.as_ref().unwrap()).await;
         if !notified_first {

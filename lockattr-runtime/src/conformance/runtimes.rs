@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 use super::fixture::{
-    Fixture, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, release_with_retries, rival,
+    Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, release_with_retries, rival,
 };
 use crate::lease::{Released, Renewed};
 use crate::store::{ListRequest, Store, StoreExt as _};
@@ -33,12 +33,12 @@ fn block_on_without_tokio<T>(work: impl Future<Output = T>) -> T {
     }
 }
 
-pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(fixture: &Fixture<S>) {
-    let lease = fixture.lease("outlived");
+pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(bench: &Bench<S>) {
+    let lease = bench.lease("outlived");
     thread::scope(|scope| {
         let ended = scope.spawn(|| {
             let store = block_on(async {
-                let store = fixture.new_handle().await;
+                let store = bench.new_handle().await;
                 must_acquire(&store, &lease).await;
                 store
             });
@@ -47,21 +47,19 @@ pub(super) async fn a_handle_outlives_the_runtime_it_was_made_on<S: Store>(fixtu
         });
         ended.join().expect("a handle should outlive its runtime");
     });
-    must_acquire(&*fixture.store, &rival(&lease)).await;
+    must_acquire(&*bench.store, &rival(&lease)).await;
 }
 
-pub(super) async fn verbs_run_under_any_executor<S: Store>(fixture: &Fixture<S>) {
-    let lease = fixture.lease("plain");
+pub(super) async fn verbs_run_under_any_executor<S: Store>(bench: &Bench<S>) {
+    let lease = bench.lease("plain");
     thread::scope(|scope| {
         let ended = scope.spawn(|| {
-            let store = block_on(fixture.new_handle());
+            let store = block_on(bench.new_handle());
             block_on_without_tokio(must_acquire(&store, &lease));
             assert!(matches!(block_on_without_tokio(store.renew(&lease)).unwrap(), Renewed::Renewed { .. }));
             assert!(block_on_without_tokio(store.inspect(&lease.key)).unwrap().is_some());
             assert_eq!(
-                block_on_without_tokio(store.list(ListRequest::new(&fixture.prefix, None, 10)))
-                    .unwrap()
-                    .len(),
+                block_on_without_tokio(store.list(ListRequest::new(&bench.prefix, None, 10))).unwrap().len(),
                 1
             );
             block_on_without_tokio(store.audit()).unwrap();
@@ -71,11 +69,11 @@ pub(super) async fn verbs_run_under_any_executor<S: Store>(fixture: &Fixture<S>)
     });
 }
 
-pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(fixture: &Fixture<S>) {
+pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(bench: &Bench<S>) {
     const GRANTS: usize = 10;
     let (inside, tokens) = (Arc::new(AtomicUsize::new(0)), Arc::new(Mutex::new(Vec::new())));
     let contender = |_| {
-        let (store, lease) = (Arc::clone(&fixture.store), fixture.lease("threads"));
+        let (store, lease) = (Arc::clone(&bench.store), bench.lease("threads"));
         let (inside, tokens) = (Arc::clone(&inside), Arc::clone(&tokens));
         let contend = async move {
             for _ in 0..GRANTS {

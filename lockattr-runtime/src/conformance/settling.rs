@@ -4,15 +4,15 @@ use std::future::pending;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use super::fixture::{Fixture, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over};
+use super::fixture::{Bench, WAIT_TIMEOUT, assert_busy, must_acquire, rival, take_over};
 use super::locker::locker;
 use crate::lease::{Acquired, Lease, Mode, Released};
 use crate::store::{Feature, Store, StoreExt as _};
 use crate::time::Moment;
 
 /// A store without the feature never gets such a request, so it only has to release the lease.
-async fn assert_settles<S: Store>(fixture: &Fixture<S>, lease: &Lease) {
-    let (store, other) = (&*fixture.store, fixture.new_handle().await);
+async fn assert_settles<S: Store>(bench: &Bench<S>, lease: &Lease) {
+    let (store, other) = (&*bench.store, bench.new_handle().await);
     if !store.supports(Feature::Settle) {
         assert_eq!(store.release_one(lease, None).await.unwrap(), Released::Released);
         return;
@@ -43,25 +43,25 @@ async fn assert_settles<S: Store>(fixture: &Fixture<S>, lease: &Lease) {
     assert_busy(store, &rival(lease)).await;
 }
 
-pub(super) async fn a_shortened_lease_ends_without_a_release<S: Store>(fixture: &Fixture<S>) {
-    let lease = fixture.lease("k");
-    must_acquire(&*fixture.store, &lease).await;
-    assert_settles(fixture, &lease).await;
+pub(super) async fn a_shortened_lease_ends_without_a_release<S: Store>(bench: &Bench<S>) {
+    let lease = bench.lease("k");
+    must_acquire(&*bench.store, &lease).await;
+    assert_settles(bench, &lease).await;
 }
 
-pub(super) async fn a_shortened_permit_ends_and_spares_the_others<S: Store>(fixture: &Fixture<S>) {
-    let kept = Lease { mode: Mode::Permits(NonZeroU32::new(2).unwrap()), ..fixture.lease("k") };
+pub(super) async fn a_shortened_permit_ends_and_spares_the_others<S: Store>(bench: &Bench<S>) {
+    let kept = Lease { mode: Mode::Permits(NonZeroU32::new(2).unwrap()), ..bench.lease("k") };
     let lease = rival(&kept);
-    must_acquire(&*fixture.store, &kept).await;
-    must_acquire(&*fixture.store, &lease).await;
-    assert_settles(fixture, &lease).await;
-    assert_eq!(fixture.store.release_one(&kept, None).await.unwrap(), Released::Released);
+    must_acquire(&*bench.store, &kept).await;
+    must_acquire(&*bench.store, &lease).await;
+    assert_settles(bench, &lease).await;
+    assert_eq!(bench.store.release_one(&kept, None).await.unwrap(), Released::Released);
 }
 
-pub(super) async fn a_call_waits_for_the_keys_of_a_cancelled_body<S: Store>(fixture: &Fixture<S>) {
-    let (one, other) = (locker(fixture).await, locker(fixture).await);
-    let (max_hold, expires) = (Duration::from_millis(200), fixture.lease("").ttl);
-    let wait = if fixture.store.supports(Feature::Settle) { Duration::ZERO } else { WAIT_TIMEOUT };
+pub(super) async fn a_call_waits_for_the_keys_of_a_cancelled_body<S: Store>(bench: &Bench<S>) {
+    let (one, other) = (locker(bench).await, locker(bench).await);
+    let (max_hold, expires) = (Duration::from_millis(200), bench.lease("").ttl);
+    let wait = if bench.store.supports(Feature::Settle) { Duration::ZERO } else { WAIT_TIMEOUT };
     for keys in [&["a"][..], &["b", "c"]] {
         let call =
             one.lock_many(keys).expires(expires).max_hold(max_hold).run(async |_| pending::<()>().await);

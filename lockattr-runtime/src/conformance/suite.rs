@@ -13,11 +13,11 @@ macro_rules! suite {
                 use std::future::Future;
                 use std::pin::Pin;
 
-                use crate::conformance::{Fixture, $theme};
+                use crate::conformance::{Bench, $theme};
                 use crate::store::Store;
 
-                $(pub fn $case<S: Store>(fixture: &Fixture<S>) -> Pin<Box<dyn Future<Output = ()> + '_>> {
-                    Box::pin($theme::$case(fixture))
+                $(pub fn $case<S: Store>(bench: &Bench<S>) -> Pin<Box<dyn Future<Output = ()> + '_>> {
+                    Box::pin($theme::$case(bench))
                 })*
             })*
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::child::{self, ChildProcess};
-use super::fixture::{Fixture, POLL_INTERVAL, WAIT_TIMEOUT, eventually, is_held, must_acquire, rival};
+use super::fixture::{Bench, POLL_INTERVAL, WAIT_TIMEOUT, eventually, is_held, must_acquire, rival};
 use crate::lease::{Acquired, FencingToken, Forced, Lease, Mode, Released, Waiting};
 use crate::store::{FaultStore, Faults, Feature, Store, StoreExt as _, Verb, Wake};
 use crate::time::Moment;
@@ -21,12 +21,12 @@ const ROUNDS: usize = 4;
 /// Frees a key that another handle is waiting for, until that handle's watch reports it. This repeats because the watch
 /// may not be listening at first. The waiter is not queued, and the leases are copies of `like`.
 async fn assert_notified<S: Store>(
-    fixture: &Fixture<S>,
+    bench: &Bench<S>,
     like: &Lease,
     take: impl AsyncFn(&Lease) -> FencingToken,
     free: impl AsyncFn(&Lease, FencingToken),
 ) {
-    let other = fixture.new_handle().await;
+    let other = bench.new_handle().await;
     let mut watch =
         other.watch().expect("`watch` returned `None` although the store supports `Feature::Watch`");
     let freed = Wake::Freed(Arc::clone(&like.key));
@@ -44,32 +44,27 @@ async fn assert_notified<S: Store>(
     .await;
 }
 
-pub(super) async fn a_release_is_hinted<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
+pub(super) async fn a_release_is_hinted<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
     let release = async |lease: &Lease, _| {
         assert_eq!(store.release_one(lease, None).await.unwrap(), Released::Released);
     };
-    assert_notified(
-        fixture,
-        &fixture.lease("hinted"),
-        async |lease| must_acquire(store, lease).await,
-        release,
-    )
-    .await;
-}
-
-pub(super) async fn a_forced_release_is_hinted<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let force = async |lease: &Lease, token| {
-        assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
-    };
-    assert_notified(fixture, &fixture.lease("hinted"), async |lease| must_acquire(store, lease).await, force)
+    assert_notified(bench, &bench.lease("hinted"), async |lease| must_acquire(store, lease).await, release)
         .await;
 }
 
-pub(super) async fn each_of_several_keys_is_hinted<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let both = |lease: &Lease| ["a", "b"].map(|name| Lease { key: fixture.key(name), ..lease.clone() });
+pub(super) async fn a_forced_release_is_hinted<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let force = async |lease: &Lease, token| {
+        assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
+    };
+    assert_notified(bench, &bench.lease("hinted"), async |lease| must_acquire(store, lease).await, force)
+        .await;
+}
+
+pub(super) async fn each_of_several_keys_is_hinted<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let both = |lease: &Lease| ["a", "b"].map(|name| Lease { key: bench.key(name), ..lease.clone() });
     for name in ["a", "b"] {
         let take = async |lease: &Lease| match store.acquire_many(&both(lease)).await.unwrap() {
             Acquired::Granted { token, .. } => token,
@@ -78,27 +73,27 @@ pub(super) async fn each_of_several_keys_is_hinted<S: Store>(fixture: &Fixture<S
         let release = async |lease: &Lease, _| {
             assert_eq!(store.release_many(&both(lease), None).await.unwrap(), Released::Released);
         };
-        assert_notified(fixture, &fixture.lease(name), take, release).await;
+        assert_notified(bench, &bench.lease(name), take, release).await;
     }
 }
 
-pub(super) async fn a_permit_that_comes_back_is_hinted<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let two = Lease { mode: Mode::Permits(NonZeroU32::new(2).unwrap()), ..fixture.lease("hinted") };
+pub(super) async fn a_permit_that_comes_back_is_hinted<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let two = Lease { mode: Mode::Permits(NonZeroU32::new(2).unwrap()), ..bench.lease("hinted") };
     must_acquire(store, &two).await;
     let release = async |lease: &Lease, _| {
         assert_eq!(store.release_one(lease, None).await.unwrap(), Released::Released);
     };
-    assert_notified(fixture, &two, async |lease| must_acquire(store, lease).await, release).await;
+    assert_notified(bench, &two, async |lease| must_acquire(store, lease).await, release).await;
 }
 
 /// A locker whose clock is stopped: it makes one attempt, and retries only after a wakeup.
-async fn frozen_locker<S: Store>(fixture: &Fixture<S>) -> (Locker, Faults) {
+async fn frozen_locker<S: Store>(bench: &Bench<S>) -> (Locker, Faults) {
     let machine = SimMachine::new(1);
     machine.drift(-1_000_000);
-    let store = FaultStore::new(fixture.new_handle().await);
+    let store = FaultStore::new(bench.new_handle().await);
     let faults = store.faults();
-    (Locker::simulated(store, &machine).prefix(&fixture.prefix).unwrap(), faults)
+    (Locker::simulated(store, &machine).prefix(&bench.prefix).unwrap(), faults)
 }
 
 /// Acquires the key without joining its waitlist. An entry that is removed late would keep a [`frozen_locker`] waiting.
@@ -137,9 +132,9 @@ async fn acquire_after_wakeup(
     (guard, has_queue || requests() > while_held)
 }
 
-pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(fixture: &Fixture<S>) {
-    let holder = Locker::new(fixture.new_handle().await).prefix(&fixture.prefix).unwrap();
-    let (waiter, faults) = frozen_locker(fixture).await;
+pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(bench: &Bench<S>) {
+    let holder = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
+    let (waiter, faults) = frozen_locker(bench).await;
     let mut rounds = 0;
     while rounds < ROUNDS {
         let held = hold(&holder).await;
@@ -151,14 +146,12 @@ pub(super) async fn a_waiter_that_never_asks_again_is_woken<S: Store>(fixture: &
 }
 
 /// The other process releases the key whenever "go" is held, and reacquires it when "go" is free.
-pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(fixture: &Fixture<S>) {
-    let locker = Locker::new(fixture.new_handle().await).prefix(&fixture.prefix).unwrap();
+pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(bench: &Bench<S>) {
+    let locker = Locker::new(bench.new_handle().await).prefix(&bench.prefix).unwrap();
     let until = async |name: &str, held: bool| {
-        let key = fixture.key(name);
-        eventually("the other process", async || {
-            (is_held(&*fixture.store, &key).await == held).then_some(())
-        })
-        .await;
+        let key = bench.key(name);
+        eventually("the other process", async || (is_held(&*bench.store, &key).await == held).then_some(()))
+            .await;
     };
     if child::prefix().is_some() {
         loop {
@@ -168,8 +161,8 @@ pub(super) async fn a_waiter_is_woken_by_another_process<S: Store>(fixture: &Fix
             until("go", false).await;
         }
     }
-    let (waiter, faults) = frozen_locker(fixture).await;
-    let _other = ChildProcess::spawn(fixture);
+    let (waiter, faults) = frozen_locker(bench).await;
+    let _other = ChildProcess::spawn(bench);
     let mut rounds = 0;
     while rounds < ROUNDS {
         until("k", true).await;

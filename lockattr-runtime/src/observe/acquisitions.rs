@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tracing::{Span, debug_span};
 
-use super::{WarnedLabels, counters, holds, is_first_warning};
+use super::{WarnedLabels, counters, is_first_warning};
 use crate::error::{LockError, Locked, StoreError, format_chain};
 use crate::lease::Holder;
 use crate::messages::{GRANT_AFTER_EXPIRY_EVENT, PERMITS_TARGET};

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::leader;
 use crate::error::{LockError, Locked};
 
 pub(crate) fn log_campaign_failure(locked: &Locked, store: &'static str, error: &LockError) {

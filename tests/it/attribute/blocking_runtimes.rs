@@ -1,20 +1,16 @@
 //! A locked plain `fn` that blocks a thread on which async users of the same key run.
 
-use std::future::{pending, poll_fn};
-use std::pin::Pin;
+use std::future::pending;
 use std::sync::{Arc, Barrier};
-use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
 use lockattr::lease::RecordState;
 use lockattr::store::{Fault, FaultStore, MemoryStore, Verb};
-use lockattr::{LockError, Locker, distributed_lock};
-use tokio::runtime::Builder;
-use tokio::sync::oneshot;
+use lockattr::{LockError, Locker};
 
 use super::mixed_calls::{
-    assert_deadlock, forever, plain, poll_once, single_threaded_runtimes_do_not_deadlock, spawn_holder, task,
+    assert_deadlock, forever, plain, poll_once, single_threaded_runtimes_do_not_deadlock, spawn_holder,
 };
 use crate::support::run;
 

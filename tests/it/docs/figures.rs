@@ -3,8 +3,6 @@
 #[path = "../../torture/summary.rs"]
 mod summary;
 
-use std::io::{Read as _, Seek as _};
-
 use super::{read, root};
 
 /// The numbers of two or more digits in a page's section.

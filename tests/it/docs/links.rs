@@ -1,7 +1,6 @@
 //! The links between pages, in the repository and in rustdoc.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 

@@ -5,7 +5,6 @@ mod figures;
 mod links;
 
 use std::fs;
-use std::io::{Read as _, Seek as _};
 use std::path::{Path, PathBuf};
 
 fn root() -> &'static Path {

@@ -5,6 +5,7 @@ mod cells;
 mod dated_cells;
 mod file_cells;
 mod self_test;
+mod self_test_report;
 mod shelf;
 pub(crate) mod sqlite;
 mod wrappers;

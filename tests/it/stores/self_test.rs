@@ -5,21 +5,11 @@
 mod broken;
 
 use lockattr::store::custom::{ListRequest, Store};
-use lockattr::store::{CheckOutcome, MemoryStore, SelfTest};
+use lockattr::store::{CheckOutcome, MemoryStore};
 use lockattr::{LockError, Locker};
 
 use self::broken::{BrokenStore, Fault};
-
-pub(super) async fn run<S: Store>(open: impl Fn() -> S) -> SelfTest {
-    let (first, second) = (Locker::new(open()), Locker::new(open()));
-    // Spawned, since services need the future to be `Send`.
-    tokio::spawn(async move { first.self_test(&second).await }).await.unwrap().unwrap()
-}
-
-pub(super) fn assert_fails(report: &SelfTest, words: &str) {
-    assert!(!report.passed());
-    assert!(report.failures().any(|check| check.to_string().contains(words)), "no {words:?} in:\n{report}");
-}
+use super::self_test_report::{assert_fails, run};
 
 #[tokio::test]
 async fn each_broken_store_fails_its_check() {

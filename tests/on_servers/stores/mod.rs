@@ -41,6 +41,9 @@ mod renewed_certificates;
 mod restored;
 mod rotation;
 mod s3;
+#[allow(dead_code, reason = "other tests use the rest")]
+#[path = "../../it/stores/self_test_report.rs"]
+mod self_test_report;
 mod settings;
 mod slow_connections;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

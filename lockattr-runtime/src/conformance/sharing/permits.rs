@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{contend, reader};
-use crate::conformance::fixture::{Fixture, assert_busy, must_acquire, rival, state, take_over};
+use crate::conformance::fixture::{Bench, assert_busy, must_acquire, rival, state, take_over};
 use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::{Store, StoreExt as _};
@@ -16,36 +16,34 @@ fn permits(lease: &Lease, count: u32) -> Lease {
     Lease { mode: Mode::Permits(NonZeroU32::new(count).unwrap()), ..rival(lease) }
 }
 
-pub(in crate::conformance) async fn as_many_are_in_as_there_are_permits<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let first = permits(&fixture.lease("k"), 3);
+pub(in crate::conformance) async fn as_many_are_in_as_there_are_permits<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let first = permits(&bench.lease("k"), 3);
     let inside = [first.clone(), rival(&first), rival(&first)];
     for lease in &inside {
         must_acquire(store, lease).await;
     }
     let next = rival(&first);
     assert_busy(store, &next).await;
-    assert_busy(store, &fixture.lease("k")).await;
+    assert_busy(store, &bench.lease("k")).await;
     store.release_one(&inside[1], None).await.unwrap();
     must_acquire(store, &next).await;
     assert_busy(store, &rival(&first)).await;
 }
 
-pub(in crate::conformance) async fn a_place_is_free_when_its_lease_has_expired<S: Store>(
-    fixture: &Fixture<S>,
-) {
-    let store = &*fixture.store;
-    let staying = permits(&fixture.lease("k"), 2);
+pub(in crate::conformance) async fn a_place_is_free_when_its_lease_has_expired<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let staying = permits(&bench.lease("k"), 2);
     must_acquire(store, &staying).await;
-    must_acquire(store, &permits(&fixture.short_lease("k"), 2)).await;
+    must_acquire(store, &permits(&bench.short_lease("k"), 2)).await;
     take_over(store, &rival(&staying)).await;
     assert_busy(store, &rival(&staying)).await;
     assert!(matches!(store.renew(&staying).await.unwrap(), Renewed::Renewed { .. }));
 }
 
-pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let first = permits(&fixture.lease("k"), 1);
+pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let first = permits(&bench.lease("k"), 1);
     must_acquire(store, &first).await;
     let keep = first.ttl;
     assert_eq!(store.release_one(&first, Some(keep)).await.unwrap(), Released::Released);
@@ -58,8 +56,8 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(fixtu
     assert!(matches!(state(store, &first.key).await, Some(RecordState::Kept { .. })));
 
     // A hold that is short enough to wait for could end during the checks above.
-    let brief = permits(&fixture.lease("brief"), 1);
-    let keep = fixture.short_lease("").ttl;
+    let brief = permits(&bench.lease("brief"), 1);
+    let keep = bench.short_lease("").ttl;
     let sent = Moment::now();
     must_acquire(store, &brief).await;
     assert_eq!(store.release_one(&brief, Some(keep)).await.unwrap(), Released::Released);
@@ -69,13 +67,11 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(fixtu
 }
 
 /// Enough holds for the built-in stores to merge them twice, from callers that race.
-pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<S: Store>(
-    fixture: &Fixture<S>,
-) {
+pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<S: Store>(bench: &Bench<S>) {
     const COUNT: u32 = 110;
-    let first = permits(&fixture.lease("k"), COUNT);
+    let first = permits(&bench.lease("k"), COUNT);
     let call_until_full = async || {
-        let (store, mut admitted) = (fixture.new_handle().await, 0);
+        let (store, mut admitted) = (bench.new_handle().await, 0);
         loop {
             let lease = rival(&first);
             match retry_lost_races(async || store.acquire_one(&lease).await).await {
@@ -90,7 +86,7 @@ pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<
 
     let admitted: u32 = join_all([(); 3].map(|()| call_until_full())).await.into_iter().sum();
     assert_eq!(admitted, COUNT);
-    assert!(matches!(state(&*fixture.store, &first.key).await, Some(RecordState::Kept { .. })));
+    assert!(matches!(state(&*bench.store, &first.key).await, Some(RecordState::Kept { .. })));
 }
 
 async fn retry_lost_races<T>(request: impl AsyncFn() -> Result<T, StoreError>) -> T {
@@ -103,9 +99,9 @@ async fn retry_lost_races<T>(request: impl AsyncFn() -> Result<T, StoreError>) -
 }
 
 /// Readers are refused. A store may refuse another count too, but if it admits that, it applies the caller's own.
-pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Store>(fixture: &Fixture<S>) {
-    let store = &*fixture.store;
-    let two = permits(&fixture.lease("k"), 2);
+pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Store>(bench: &Bench<S>) {
+    let store = &*bench.store;
+    let two = permits(&bench.lease("k"), 2);
     must_acquire(store, &two).await;
     let response = store.acquire_one(&reader(&two)).await.unwrap();
     assert!(matches!(response, Acquired::OtherMode { mode, .. } if mode == two.mode), "{response:?}");
@@ -126,7 +122,7 @@ pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Stor
     must_acquire(store, &permits(&two, 4)).await;
 }
 
-pub(in crate::conformance) async fn permits_are_never_exceeded<S: Store>(fixture: &Fixture<S>) {
-    let one = (permits(&fixture.lease("k"), 3), 33);
-    contend(fixture, &vec![one; 7]).await;
+pub(in crate::conformance) async fn permits_are_never_exceeded<S: Store>(bench: &Bench<S>) {
+    let one = (permits(&bench.lease("k"), 3), 33);
+    contend(bench, &vec![one; 7]).await;
 }

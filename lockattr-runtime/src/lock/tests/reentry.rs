@@ -61,7 +61,7 @@ async fn a_non_reentrant_nested_call_reports_both_call_sites() {
             locker.lock("k").wait(Wait::Forever).acquire().await.expect_err("it would wait for itself");
         let text = error.to_string();
         let LockError::WouldDeadlock { place, outer_place, .. } = error else { panic!("{text}") };
-        assert!(place.file().ends_with("again.rs") && outer_place.line() == line && place.line() > line);
+        assert!(place.file().ends_with("reentry.rs") && outer_place.line() == line && place.line() > line);
         assert!(text.contains(&place.to_string()) && text.contains(&outer_place.to_string()), "{text}");
     });
     outer.await.expect("it is free");

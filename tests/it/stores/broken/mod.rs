@@ -300,8 +300,8 @@ async fn the_self_test_finds_rounded_leases_and_releases_by_a_wrong_owner() {
         [(Fault::WholeSeconds, "expiry failed"), (Fault::ReportsOvertakenAsReleased, "ownership failed")]
     {
         let records = MemoryStore::new();
-        super::self_test::assert_fails(
-            &super::self_test::run(|| Broken(records.clone(), fault)).await,
+        super::self_test_report::assert_fails(
+            &super::self_test_report::run(|| Broken(records.clone(), fault)).await,
             words,
         );
     }

@@ -12,7 +12,7 @@ use lockattr_runtime::store::StoreExt as _;
 use super::proxy::{Omit, Proxy};
 use crate::servers::{Server, etcd::Etcd};
 use crate::stores::common::{TTL, error_cause, must_acquire};
-use crate::stores::{marker_stores, self_test};
+use crate::stores::{marker_stores, self_test_report};
 
 fn lease() -> Lease {
     Lease::new("job", Owner::random(), TTL)
@@ -50,7 +50,7 @@ async fn the_self_test_catches_a_server_on_which_held_keys_look_free() {
         let (first, second) = (Locker::new(connect(&proxy).await), Locker::new(connect(&proxy).await));
         first.self_test(&second).await.unwrap()
     };
-    self_test::assert_fails(&run(Omit::Markers).await, "exclusion failed");
+    self_test_report::assert_fails(&run(Omit::Markers).await, "exclusion failed");
     let report = run(Omit::LeasesOfKeysOnlyReads).await;
     assert!(report.passed(), "{report}");
 }

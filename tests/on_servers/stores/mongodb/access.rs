@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
+use lockattr::store::custom::Store as _;
 use lockattr::store::custom::{Acquired, Released, Renewed};
 use lockattr::store::{Credentials, MongoDbOptions, MongoDbStore};
 use lockattr_runtime::store::StoreExt as _;
@@ -13,7 +14,7 @@ use mongodb::bson::{Document, doc};
 use mongodb::options::ClientOptions;
 use mongodb::{Client, Database};
 
-use super::server::{Server, collection, database};
+use super::server::{Server, database};
 use crate::servers;
 use crate::servers::mongodb::MongoDb;
 use crate::stores::common::{self, TTL, call_every_method, error_cause, lease};

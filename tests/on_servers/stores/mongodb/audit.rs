@@ -1,19 +1,18 @@
 //! What the audit says about a server and its collection.
 
-use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
+use lockattr::store::custom::Store as _;
 use lockattr::store::{Level, MongoDbOptions, MongoDbStore};
-use lockattr_runtime::store::StoreExt as _;
 use mongodb::IndexModel;
 use mongodb::bson::{Document, doc};
 use mongodb::options::IndexOptions;
 
 use super::access::run_command;
-use super::server::{Server, collection, database};
+use super::server::{Server, database};
 use crate::servers;
 use crate::servers::mongodb::MongoDb;
-use crate::stores::common::{TTL, call_every_method, error_cause};
+use crate::stores::common::{call_every_method, error_cause};
 
 #[tokio::test]
 async fn the_audit_reports_ttl_indexes_and_capped_collections() {

@@ -1,11 +1,11 @@
 //! The store checks its collection, and leaves other data alone.
 
-use std::io::{Read as _, Write as _};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lockattr::lease::{Holder, RecordState};
 use lockattr::store::MongoDbOptions;
+use lockattr::store::custom::Store as _;
 use lockattr::store::custom::{Acquired, ListRequest, Released};
 use lockattr_runtime::store::StoreExt as _;
 use mongodb::IndexModel;

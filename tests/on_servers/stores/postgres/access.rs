@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use lockattr::Locker;
 use lockattr::store::custom::ListRequest;
+use lockattr::store::custom::Store as _;
 use lockattr::store::{Credentials, PostgresOptions, PostgresStore};
 use lockattr_runtime::store::StoreExt as _;
-use sqlx::{Executor as _, Row as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

@@ -1,12 +1,9 @@
 //! What the audit says about a server.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use lockattr::store::custom::Store as _;
 use lockattr::store::{Level, PostgresStore, StoreError};
-use lockattr_runtime::store::StoreExt as _;
-use sqlx::{Executor as _, Row as _};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::server::Server;
 use crate::servers;

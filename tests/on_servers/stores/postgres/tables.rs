@@ -1,11 +1,8 @@
 //! The store checks its table, and explains why it cannot use it.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use lockattr::store::{PostgresOptions, PostgresStore};
 use lockattr_runtime::store::StoreExt as _;
 use sqlx::{Executor as _, Row as _};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::access::{create_user, permanent_error};
 use super::server::Server;

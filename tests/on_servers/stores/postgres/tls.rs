@@ -54,7 +54,7 @@ async fn renewed_files_are_adopted() {
 
     let address = server.0.endpoint.address();
     renewed_certificates::renewed_files_are_adopted(address, &authority, connect, |new| {
-        restart(&mut server, new)
+        restart(&mut server, new);
     })
     .await;
 }

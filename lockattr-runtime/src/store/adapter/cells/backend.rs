@@ -11,7 +11,6 @@ use crate::error::StoreError;
 use crate::lease::{Acquired, Lease, Released, Renewed};
 use crate::store::adapter::cas::{CasBackend, CasResult, FastPathAcquireResult, Sequencer, Snapshot};
 use crate::store::dispatch;
-use crate::store::rules::clock;
 use crate::store::rules::group::aging;
 use crate::store::rules::ops::{Acquire, Release, Renew, ResponseDependsOn, WatchEvent};
 use crate::store::rules::record_data::RecordData;

@@ -3,7 +3,7 @@
 use super::template::{Arguments, TABLE, Template};
 use super::{
     ACQUIRE_LOCK_TIMEOUT, BEGIN, CLOCK, COLUMNS, NOW_US, RENEW_LOCK_TIMEOUT, begin_with_lock_timeout_sql,
-    is_plain, notify_clause,
+    notify_clause,
 };
 use crate::lease::Lease;
 use crate::store::rules::record_data::MAX_TOKEN;
