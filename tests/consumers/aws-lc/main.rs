@@ -2,9 +2,9 @@
 //! system's SQLite. It never installs a crypto provider. Each run tries one store, since a store may install one for
 //! the others.
 
-#[path = "../../it/stores/certificate.rs"]
+#[path = "../../on_servers/stores/certificate.rs"]
 mod certificate;
-#[path = "../../it/stores/latency.rs"]
+#[path = "../../on_servers/stores/latency.rs"]
 mod latency;
 #[path = "../workload.rs"]
 mod workload;

@@ -1,6 +1,6 @@
 //! Applications whose PostgreSQL driver is not lockattr's. Each commits under its lock, and not after losing it.
 
-#[path = "../../it/stores/certificate.rs"]
+#[path = "../../on_servers/stores/certificate.rs"]
 mod certificate;
 mod connect;
 mod with_deadpool;
