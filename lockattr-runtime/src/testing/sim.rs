@@ -8,7 +8,7 @@ use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, MutexGuard};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::sync::Notify;
@@ -177,13 +177,7 @@ impl<F: Future> Future for PausableFuture<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        {
-            let mut state = self.machine.state();
-            if state.paused {
-                state.paused_tasks.push(cx.waker().clone());
-                return Poll::Pending;
-            }
-        }
+        ready!(self.machine.poll_running(cx));
         self.work.as_mut().poll(cx)
     }
 }
@@ -243,6 +237,15 @@ impl Environment for SimMachine {
         true
     }
 
+    fn poll_running(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = self.state();
+        if state.paused {
+            state.paused_tasks.push(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
     fn check_blocking_allowed(&self) -> Result<(), &'static str> {
         Err("a simulated locker cannot block; use its async methods")
     }
@@ -289,7 +292,7 @@ impl Locker {
 }
 
 impl<C: Cells> CellStore<C> {
-    /// Creates a store on a simulated machine, whose clock times its leases. Its operations run on the caller's runtime.
+    /// Creates a store on a simulated machine, whose clock times its leases, and whose pauses stop its operations.
     // Repeats the module's `cfg`, because the `lockattr` docs only show an item's own.
     #[cfg(feature = "testing")]
     #[must_use]

@@ -7,11 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::adaptive::{Adaptation, Sample};
+use super::adaptive::{Adaptation, Demand, Sample};
 use crate::rt::sync::Mutex;
 
 pub(super) struct SlotQueue(Mutex<State>);
@@ -54,6 +55,11 @@ impl SlotQueue {
 
     pub(super) fn taken(&self) -> usize {
         self.0.lock().taken
+    }
+
+    /// `None` if the limit is fixed.
+    pub(super) fn acceptable_latency(&self, demand: Demand) -> Option<Duration> {
+        self.0.lock().adaptation.as_ref().map(|adaptation| adaptation.acceptable_latency(demand))
     }
 
     pub(super) fn adapt(&self, sample: Sample) {

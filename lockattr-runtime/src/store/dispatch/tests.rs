@@ -14,7 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// One slot of each kind, and room for `max_pending` operations.
 fn dispatcher(max_pending: usize) -> Dispatcher {
     let limits = SlotLimits { renewals: 1, releases: 1, others: 1 };
-    Dispatcher::with_options(limits, max_pending, false, true)
+    Dispatcher::with_options(limits, max_pending, None, true)
 }
 
 fn poll_once<F: Future>(call: F) -> Pin<Box<F>> {

@@ -55,7 +55,7 @@ impl Sequencer {
     pub(crate) async fn back_off_after_conflicts(&self, conflicts: usize, started: Moment) {
         let now = self.now();
         let delay = self.delay_after_conflicts(conflicts, now.since(started));
-        // Custom cells still work in a forked child, where this environment's keeper does not.
+        // An operator's call on custom cells gets here in a forked child, where this environment's keeper does not.
         if !delay.is_zero() && !self.env.is_forked() && self.env.start_executor().is_ok() {
             self.env.sleep_until(now + delay).await;
         }

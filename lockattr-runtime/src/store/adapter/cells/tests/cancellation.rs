@@ -33,12 +33,12 @@ async fn only_a_write_in_flight_has_an_unknown_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_keys_need_a_release_once_a_request_has_started() {
+async fn several_keys_need_a_release_once_a_write_has_started() {
     let owner = Owner::random();
     let leases = ["a", "b"].map(|key| Lease::new(key, owner, TTL));
     // Each key takes a read and a write.
     for (answered, expected) in
-        [(false, false), (true, false), (false, false), (true, false)].iter().enumerate()
+        [(false, true), (true, false), (true, false), (true, false)].iter().enumerate()
     {
         let error = start_and_abandon(&store_stalling_after(answered), &leases).await;
         assert_eq!((error.is_unknown(), error.granted_no_key()), *expected, "after {answered} responses");

@@ -51,6 +51,7 @@ struct State {
     age: Option<Duration>,
     is_marked: Option<bool>,
     has_version_per_key: bool,
+    delays_reads: bool,
 }
 
 impl State {
@@ -110,6 +111,11 @@ impl MockCells {
         self.state().stalls_after = Some(requests);
     }
 
+    /// Other tasks then run between a read and the write that follows it.
+    pub(super) fn delay_reads(&self) {
+        self.state().delays_reads = true;
+    }
+
     /// Never returns if the cells have stalled.
     async fn hang_if_stalled(&self) {
         let stalls_after = self.state().stalls_after;
@@ -167,13 +173,19 @@ impl Cells for MockCells {
 
     async fn read(&self, key: &str) -> Result<Cell<u64>, StoreError> {
         self.hang_if_stalled().await;
-        let mut state = self.state();
-        state.requests += 1;
-        if state.faults.front() == Some(&Fault::FailRead) {
-            state.faults.pop_front();
-            return Err(StoreError::refused("connection closed"));
+        let (cell, is_delayed) = {
+            let mut state = self.state();
+            state.requests += 1;
+            if state.faults.front() == Some(&Fault::FailRead) {
+                state.faults.pop_front();
+                return Err(StoreError::refused("connection closed"));
+            }
+            (state.cell(key), state.delays_reads)
+        };
+        if is_delayed {
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        Ok(state.cell(key))
+        Ok(cell)
     }
 
     async fn replace(&self, key: &str, seen: &u64, change: Change<'_>) -> Result<Option<u64>, StoreError> {

@@ -8,12 +8,18 @@ use super::*;
 use crate::error::StoreError;
 use crate::lease::KeyPosition;
 use crate::rt::caller::Caller;
+use crate::rt::env::Env;
 use crate::store::AcquireRequest;
 use crate::store::dispatch::{Demand, Dispatcher, Priority};
 use crate::{Locker, SimMachine};
 
 /// On paused time, it ends once every other task waits.
 const MOMENT: Duration = Duration::from_millis(1);
+
+fn dispatcher(max_slots: usize) -> Dispatcher {
+    let env: Env = Arc::new(SimMachine::new(1));
+    Dispatcher::adaptive(max_slots, &env)
+}
 
 async fn run(
     dispatcher: Dispatcher,
@@ -29,7 +35,7 @@ async fn run(
 
 /// A dispatcher whose only slot for acquisitions is occupied, and the caller of that operation.
 async fn hanging_dispatcher() -> (Dispatcher, JoinSet<Result<(), StoreError>>) {
-    let (dispatcher, mut caller) = (Dispatcher::adaptive(1, true), JoinSet::new());
+    let (dispatcher, mut caller) = (dispatcher(1), JoinSet::new());
     caller.spawn(run(dispatcher.clone(), Priority::Other, None, std::future::pending()));
     sleep(MOMENT).await;
     (dispatcher, caller)
@@ -38,7 +44,7 @@ async fn hanging_dispatcher() -> (Dispatcher, JoinSet<Result<(), StoreError>>) {
 #[tokio::test(start_paused = true)]
 async fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
     for (succeeds, expected) in [(true, [32, 64, 100, 100]), (false, [32; 4])] {
-        let (dispatcher, mut burst) = (Dispatcher::adaptive(100, true), JoinSet::new());
+        let (dispatcher, mut burst) = (dispatcher(100), JoinSet::new());
         let (responses, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU64::new(0)));
         for _ in 0..500 {
             let (responses, started) = (Arc::clone(&responses), Arc::clone(&started));
@@ -57,11 +63,11 @@ async fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_excess_is_rejected_unsent_until_a_hanging_operation_has_lost_its_caller() {
+async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
     let (dispatcher, caller) = hanging_dispatcher().await;
     let send = |priority| run(dispatcher.clone(), priority, Some(Duration::ZERO), async { Ok(()) });
 
-    sleep(3 * SECOND).await;
+    sleep(2 * SECOND).await;
     let error = send(Priority::Other).await.unwrap_err();
     assert!(!error.is_unknown() && error.retry_after().is_some(), "{error}");
     send(Priority::Release(Owner::random())).await.unwrap();
@@ -69,6 +75,53 @@ async fn the_excess_is_rejected_unsent_until_a_hanging_operation_has_lost_its_ca
     drop(caller);
     sleep(MOMENT).await;
     send(Priority::Other).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_that_hangs_loses_its_slot() {
+    let (dispatcher, _caller) = hanging_dispatcher().await;
+    timeout(3 * SECOND, run(dispatcher, Priority::Other, None, async { Ok(()) })).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_release_ends_with_its_caller() {
+    let (dispatcher, started) = (dispatcher(1), Arc::new(AtomicU64::new(0)));
+    for _ in 0..10 {
+        let started = Arc::clone(&started);
+        let release = run(dispatcher.clone(), Priority::Release(Owner::random()), None, async move {
+            started.fetch_add(1, Ordering::Relaxed);
+            std::future::pending().await
+        });
+        timeout(MOMENT, release).await.unwrap_err();
+    }
+    sleep(60 * SECOND).await;
+    assert_eq!(started.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_machine_stops_its_operations() {
+    let (cells, machine) = (MockCells::default(), SimMachine::new(1));
+    let (store, lease) = (CellStore::simulated(cells.clone(), &machine), lease());
+    let mut acquisition = Box::pin(expect_grant(&store, &lease));
+
+    machine.pause();
+    timeout(SECOND, &mut acquisition).await.unwrap_err();
+    assert_eq!(cells.requests(), 0);
+    machine.resume();
+    acquisition.await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn joins_that_are_not_combined_take_turns() {
+    let cells = MockCells::default();
+    cells.delay_reads();
+    let (store, mut joins) = (CellStore::simulated(cells.clone(), &SimMachine::new(1)), JoinSet::new());
+    for _ in 0..20 {
+        let store = store.clone();
+        joins.spawn(async move { expect_grant(&store, &Lease { mode: Mode::Shared, ..lease() }).await });
+    }
+    joins.join_all().await;
+    assert_eq!(cells.requests(), 2 * 20);
 }
 
 #[tokio::test(start_paused = true)]
