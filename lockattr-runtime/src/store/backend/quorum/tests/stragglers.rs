@@ -59,7 +59,8 @@ impl Cells for SlowCell {
 
 #[tokio::test(start_paused = true)]
 async fn a_late_grant_on_custom_cells_is_awaited_and_then_undone() {
-    let (straggler, machine) = (CellStore::new(SlowCell::default()), SimMachine::new(1));
+    let machine = SimMachine::new(1);
+    let straggler = CellStore::simulated(SlowCell::default(), &machine);
     let options =
         QuorumOptions::new().store(MemoryStore::new()).store(MemoryStore::new()).store(straggler.clone());
     let quorum = options.open().unwrap().simulated(&machine);
