@@ -6,17 +6,20 @@ use std::time::{Duration, Instant};
 use lockattr::{LockBuilder, LockError, Locker};
 use tokio::task::JoinSet;
 
+use crate::servers::dynamodb::Dynoxide;
 use crate::servers::etcd::Etcd;
 use crate::servers::kubernetes::Kubernetes;
 use crate::servers::mariadb::MariaDb;
 use crate::servers::mongodb::MongoDb;
+use crate::servers::nats::Nats;
 use crate::servers::postgres::Postgres;
 use crate::servers::redis::Redis;
+use crate::servers::s3::S3;
 use crate::servers::zookeeper::ZooKeeper;
 use crate::servers::{Failure, Server, proxy};
 
-pub(crate) const STORES: [&str; 7] =
-    ["sqlite", "postgres", "mysql", "mongodb", "etcd", "zookeeper", "kubernetes"];
+pub(crate) const STORES: [&str; 10] =
+    ["sqlite", "postgres", "mysql", "mongodb", "etcd", "zookeeper", "kubernetes", "nats", "s3", "dynamodb"];
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const STEADY_TASKS: u32 = 32;
 const STEADY_DURATION: Duration = Duration::from_secs(2);
@@ -51,6 +54,9 @@ pub(crate) async fn start_store(store: &str, directory: &Path) -> Result<(Option
         "etcd" => Some(Server::start(Etcd::standalone()?)?),
         "zookeeper" => Some(Server::start(ZooKeeper::standalone())?),
         "kubernetes" => Some(Server::start(Kubernetes::default())?),
+        "nats" => Some(Server::start(Nats::default())?),
+        "s3" => Some(Server::start(S3::Minio)?),
+        "dynamodb" => Some(Server::start(Dynoxide)?),
         _ => return Err(format!("`{store}` is unknown; there are redis, {}", STORES.join(", ")).into()),
     };
     let url = match &server {
