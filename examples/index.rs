@@ -1,4 +1,4 @@
-//! The README's example. Run it in two terminals at once: the second rebuild waits for the first.
+//! The README's example. Run it twice at once, with the same `LOCKATTR_URL`: the second rebuild waits for the first.
 #![expect(clippy::print_stdout, reason = "it talks to a person")]
 
 use std::time::Duration;
@@ -16,8 +16,8 @@ async fn rebuild_index(shop: u64) -> Result<(), LockError> {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), LockError> {
-    // In production, use an absolute path: each file has its own locks.
-    lockattr::install(Locker::connect("sqlite:locks.db").await?);
-    rebuild_index(7).await
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let url = std::env::var("LOCKATTR_URL").map_err(|_| "set LOCKATTR_URL to your store's URL")?;
+    lockattr::install(Locker::connect(&url).await?);
+    Ok(rebuild_index(7).await?)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::etcd::Etcd;
 use super::{Endpoint, Failure, Program, Server, find_binary};
 
-const MANUAL: &str = include_str!("../../docs/stores/kubernetes.md");
+const MANUAL: &str = include_str!("../../docs/reference/stores/kubernetes.md");
 /// Token, user, id and group.
 const USERS: &str = "admin,admin,0,system:masters\napp,system:serviceaccount:locks:app,1\nguest,guest,2\n";
 

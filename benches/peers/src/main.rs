@@ -50,7 +50,7 @@ struct Options {
     /// Number of rounds
     #[arg(long, global = true)]
     rounds: Option<NonZeroUsize>,
-    /// Directory of the results; by default `peers` or `databases` in `docs/measurements`
+    /// Directory of the results; by default `peers` or `databases` in `docs/reference/measurements`
     #[arg(long, global = true)]
     results: Option<PathBuf>,
     #[command(subcommand)]
@@ -59,7 +59,7 @@ struct Options {
 
 impl Options {
     fn directory(&self, default: &str) -> PathBuf {
-        let measurements = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/measurements"));
+        let measurements = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/measurements"));
         self.results.clone().unwrap_or_else(|| measurements.join(default))
     }
 

@@ -3,7 +3,7 @@
 use crate::jobs::{NIGHTLY, call, user_at_night};
 use crate::support::{User, eventually, terminate};
 
-const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
+const PAGE: &str = include_str!("../../../docs/reference/troubleshooting.md");
 
 /// Replaces the host's name, and each run of words with digits, such as a duration, a token or a URL.
 fn outline(text: &str, host: &str) -> Vec<String> {

@@ -124,7 +124,8 @@ fn every_error_has_an_http_status() {
 
 #[test]
 fn the_manual_has_the_status_of_each_variant_and_whether_to_retry() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/errors.md")).unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/errors.md")).unwrap();
     let mut errors = all_errors();
     errors.push(LockError::InvalidTicket { reason: "is malformed" });
     assert_eq!(page.lines().filter(|line| line.starts_with("| `")).count(), errors.len());

@@ -1,4 +1,4 @@
-//! An aws-lc-rs application that reaches every server over TLS, as docs/compatibility.md describes, and links the
+//! An aws-lc-rs application that reaches every server over TLS, as docs/reference/compatibility.md describes, and links the
 //! system's SQLite. It never installs a crypto provider. Each run tries one store, since a store may install one for
 //! the others.
 

@@ -35,7 +35,11 @@ fn the_readme_example_serializes_two_processes() {
     let mut output = tempfile::tempfile().unwrap();
     let run = || {
         let mut rebuild = crate::programs::example("index");
-        rebuild.current_dir(&directory).stdout(output.try_clone().unwrap()).spawn().unwrap()
+        rebuild
+            .env("LOCKATTR_URL", format!("sqlite:{}", directory.path().join("locks.db").display()))
+            .stdout(output.try_clone().unwrap())
+            .spawn()
+            .unwrap()
     };
     for mut rebuild in [run(), run()] {
         assert!(rebuild.wait().unwrap().success());
@@ -49,50 +53,46 @@ fn the_readme_example_serializes_two_processes() {
 
 #[test]
 fn the_custom_store_guide_matches_the_tested_store() {
-    assert_page_contains_source("docs/stores/custom.md", "tests/it/stores/shelf.rs");
+    assert_page_contains_source("docs/reference/stores/custom.md", "tests/it/stores/shelf.rs");
 }
 
 #[test]
 fn the_guides_match_their_tested_code() {
     for file in ["connect", "with_sqlx"] {
         assert_page_contains_source(
-            "docs/guides/other-drivers.md",
+            "docs/reference/other-drivers.md",
             &format!("tests/consumers/drivers/{file}.rs"),
         );
     }
     assert_page_contains_source(
-        "docs/guides/transactions-and-streams.md",
-        "tests/on_servers/pin/unit/guide.rs",
+        "docs/guide/transactions-and-streams.md", "tests/on_servers/pin/unit/guide.rs",
     );
-    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/on_servers/recipes/token/guide.rs");
+    assert_page_contains_source("docs/guide/duplicate-work.md", "tests/on_servers/recipes/token/guide.rs");
+    assert_page_contains_source("docs/guide/web-services.md", "tests/on_servers/recipes/background/guide.rs");
+    assert_page_contains_source("docs/guide/web-services.md", "tests/on_servers/recipes/disconnect/guide.rs");
     assert_page_contains_source(
-        "docs/guides/web-services.md",
-        "tests/on_servers/recipes/background/guide.rs",
-    );
-    assert_page_contains_source(
-        "docs/guides/web-services.md",
-        "tests/on_servers/recipes/disconnect/guide.rs",
-    );
-    assert_page_contains_source(
-        "docs/guides/web-services.md",
+        "docs/reference/web-frameworks.md",
         "tests/on_servers/recipes/request_transaction/guide.rs",
     );
-    assert_page_contains_source("docs/fencing.md", "tests/on_servers/recipes/fencing/guide.rs");
-    assert_page_contains_source("docs/guides/duplicate-work.md", "tests/on_servers/recipes/webhook/guide.rs");
+    assert_page_contains_source("docs/guide/fencing.md", "tests/on_servers/recipes/fencing/guide.rs");
+    assert_page_contains_source("docs/guide/duplicate-work.md", "tests/on_servers/recipes/webhook/guide.rs");
+    assert_page_contains_source("docs/guide/lock-types.md", "tests/on_servers/recipes/strict_limit/guide.rs");
+    assert_page_contains_source("docs/guide/leader-election.md", "tests/on_servers/recipes/leader/guide.rs");
     assert_page_contains_source(
-        "docs/guides/lock-types.md",
-        "tests/on_servers/recipes/strict_limit/guide.rs",
+        "docs/reference/monitoring.md",
+        "tests/on_servers/recipes/dashboard/guide.rs",
     );
-    assert_page_contains_source("docs/guides/leader-election.md", "tests/on_servers/recipes/leader/guide.rs");
-    assert_page_contains_source("docs/monitoring.md", "tests/on_servers/recipes/dashboard/guide.rs");
-    assert_page_contains_source("docs/operations.md", "tests/on_servers/recipes/frozen/guide.rs");
-    assert_page_contains_source("docs/guides/migration.md", "tests/on_servers/migration/both_locks.rs");
-    assert_page_contains_source("docs/guides/web-services.md", "tests/it/graceful_shutdown/guide.rs");
+    assert_page_contains_source("docs/reference/operations.md", "tests/on_servers/recipes/frozen/guide.rs");
+    assert_page_contains_source(
+        "docs/reference/moving-from-another-lock.md",
+        "tests/on_servers/migration/both_locks.rs",
+    );
+    assert_page_contains_source("docs/guide/web-services.md", "tests/it/graceful_shutdown/guide.rs");
 }
 
 #[test]
 fn the_pinning_statements_are_those_of_the_tested_drivers() {
-    let page = read(&root().join("docs/guides/other-drivers.md"));
+    let page = read(&root().join("docs/reference/other-drivers.md"));
     let drivers = [("SeaORM", "sea_orm"), ("tokio-postgres", "deadpool"), ("diesel-async", "diesel")];
     for (driver, file) in drivers {
         let row = page.lines().find(|line| line.starts_with('|') && line.contains(driver)).expect("a row");
@@ -103,22 +103,22 @@ fn the_pinning_statements_are_those_of_the_tested_drivers() {
 
 #[test]
 fn the_jobs_guide_matches_its_example() {
-    let excerpts = code_blocks("docs/guides/scheduled-jobs.md", "rust,ignore");
-    assert_eq!(excerpts.len(), 1);
-    assert!(read(&root().join("examples/nightly_job.rs")).contains(&excerpts[0]), "{excerpts:?}");
+    let excerpts = ["scheduled", "operating"]
+        .map(|page| code_blocks(&format!("docs/guide/{page}-jobs.md"), "rust,ignore"))
+        .concat();
+    for (example, count) in [("nightly_job", 1), ("tenant_syncs", 3)] {
+        let source = read(&root().join(format!("examples/{example}.rs")));
+        assert_eq!(excerpts.iter().filter(|excerpt| source.contains(*excerpt)).count(), count, "{example}");
+    }
     assert_page_contains_source(
-        "docs/guides/operating-jobs.md",
+        "docs/guide/operating-jobs.md",
         "tests/on_servers/recipes/missed_run/guide.rs",
     );
-
-    let example = read(&root().join("examples/tenant_syncs.rs"));
-    let excerpts = code_blocks("docs/guides/operating-jobs.md", "rust,ignore");
-    assert_eq!(excerpts.iter().filter(|excerpt| example.contains(*excerpt)).count(), 3);
 }
 
 #[test]
 fn every_alert_explains_itself_and_has_a_remedy_in_the_manual() {
-    let page = read(&root().join("docs/troubleshooting.md"));
+    let page = read(&root().join("docs/reference/troubleshooting.md"));
     let files =
         ["alerts", "job-alerts"].map(|name| read(&root().join(format!("examples/prometheus/{name}.yml"))));
     let rules: Vec<_> = files.iter().flat_map(|file| file.split("- alert: ").skip(1)).collect();
@@ -148,7 +148,7 @@ fn code_blocks(page: &str, language: &str) -> Vec<String> {
 fn the_tutorial_is_its_example() {
     let source = read(&root().join("examples/shop.rs"));
     let (_, code) = source.split_once("\n\n").expect("a module comment");
-    assert_eq!(code_blocks("docs/tutorial.md", "rust,ignore").join("\n"), code);
+    assert_eq!(code_blocks("docs/guide/tutorial.md", "rust,ignore").join("\n"), code);
 }
 
 #[test]

@@ -19,13 +19,16 @@ fn figures(page: &str, heading: &str) -> Vec<String> {
 #[test]
 fn the_headline_figures_match_the_measurements() {
     let results = ["databases", "peers"]
-        .map(|name| read(&root().join(format!("docs/measurements/{name}/README.md"))))
+        .map(|name| read(&root().join(format!("docs/reference/measurements/{name}/README.md"))))
         .concat();
-    for figures in [figures("README.md", "When to use it"), figures("docs/measurements.md", "Speed")] {
+    for figures in [figures("README.md", "Speed"), figures("docs/reference/measurements.md", "Speed")] {
         assert!(figures.len() >= 3, "{figures:?}");
         for figure in figures {
             let measured = results.split([' ', '*']).any(|word| word == figure);
-            assert!(measured, "{figure} is not in docs/measurements; take over the figures of the last run");
+            assert!(
+                measured,
+                "{figure} is not in docs/reference/measurements; take over the figures of the last run"
+            );
         }
     }
 }

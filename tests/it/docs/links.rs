@@ -78,10 +78,10 @@ fn the_cli_readme_has_no_relative_links() {
 #[test]
 fn a_dead_link_is_found() {
     let page = root().join("README.md");
-    let text = "[a](docs/none.md) [b](docs/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/concepts.md#choosing-timeouts\n";
+    let text = "[a](docs/none.md) [b](docs/guide/concepts.md#none)\n```\n[c](none.md)\n```\n\n[d]: none.md\n[e]: docs/guide/concepts.md#choosing-timeouts\n";
     let found: Vec<_> =
         link_targets(text).into_iter().filter(|target| check_link(&page, target).is_some()).collect();
-    assert_eq!(found, ["docs/none.md", "docs/concepts.md#none", "none.md"]);
+    assert_eq!(found, ["docs/none.md", "docs/guide/concepts.md#none", "none.md"]);
 }
 
 /// Maps each page that rustdoc renders to its path there.

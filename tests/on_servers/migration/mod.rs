@@ -64,7 +64,7 @@ async fn migrating_from_mysql_get_lock_keeps_exclusion() {
 #[tokio::test]
 async fn the_guides_recovery_script_unblocks_old_locks_after_using_an_empty_prefix() {
     let server = stores::redis::server::Server::start(&[]);
-    let page = include_str!("../../../docs/stores/redis.md");
+    let page = include_str!("../../../docs/reference/stores/redis.md");
     let script = page.split("```").find_map(|block| block.strip_prefix("lua")).unwrap();
     let recover = || server.query::<bool>(&["EVAL", script, "1", "report"]);
     let (old, locker) = (server.client(), Locker::new(server.store().await).prefix("").unwrap());
@@ -79,7 +79,7 @@ async fn the_guides_recovery_script_unblocks_old_locks_after_using_an_empty_pref
     };
     let error = set_nx::with_old_lock(&old, work).await.unwrap().unwrap();
     assert!(!error.is_busy() && !error.is_retryable(), "{error}");
-    assert!(error.to_string().contains("guide::recipes::migration"), "{error}");
+    assert!(error.to_string().contains("guide::recipes::moving_from_another_lock"), "{error}");
 
     server.execute(&["HSET", "report", "pages", "7"]);
     assert!(!recover(), "other data stays");

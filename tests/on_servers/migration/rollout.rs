@@ -6,7 +6,7 @@ use lockattr::{LockError, Locker};
 
 use super::new_lock::with_new_lock;
 
-pub(super) const GUIDE: &str = include_str!("../../../docs/guides/migration.md");
+pub(super) const GUIDE: &str = include_str!("../../../docs/reference/moving-from-another-lock.md");
 
 /// A job, which yields `None` if a lock was busy.
 pub(super) type Work<'a> = Pin<Box<dyn Future<Output = Option<bool>> + 'a>>;

@@ -6,7 +6,7 @@ use lockattr::store::MemoryStore;
 use lockattr::{LockError, Locker, SimMachine, distributed_lock};
 use tokio::time::{Instant, sleep, sleep_until};
 
-const GUIDE: &str = include_str!("../../../docs/guides/scheduled-jobs.md");
+const GUIDE: &str = include_str!("../../../docs/reference/jobs.md");
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number that follows `words` in the example.

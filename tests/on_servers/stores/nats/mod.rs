@@ -23,7 +23,7 @@ use crate::servers::nats::{Nats, request};
 
 /// The `permissions` block of the store's page, for the bucket `locks`.
 pub(super) fn documented_permissions() -> &'static str {
-    let page = include_str!("../../../../docs/stores/nats.md");
+    let page = include_str!("../../../../docs/reference/stores/nats.md");
     let block = &page[page.find("permissions {").unwrap()..];
     block.split_once("```").unwrap().0
 }

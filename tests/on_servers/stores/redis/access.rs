@@ -42,7 +42,7 @@ async fn the_documented_permissions_suffice() {
     create_user(&server, "ann", &MIN_PERMISSIONS);
     // This key belongs to another application in the same database.
     server.execute(&["HSET", "session:7", "user", "bob"]);
-    let manual = include_str!("../../../../docs/stores/redis.md");
+    let manual = include_str!("../../../../docs/reference/stores/redis.md");
     assert!(manual.contains(&MIN_PERMISSIONS.join(" ")), "it names other rights");
     let store = RedisStore::connect(&server.url_as("ann", "hunter2")).await.unwrap();
     call_every_method(&store).await.unwrap();

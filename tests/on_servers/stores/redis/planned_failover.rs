@@ -63,7 +63,7 @@ fn require_passwords(group: &SentinelGroup) {
 }
 
 async fn run_script(group: &SentinelGroup, variables: &[(&str, &str)]) -> Output {
-    let page = include_str!("../../../../docs/stores/redis-sentinel.md");
+    let page = include_str!("../../../../docs/reference/stores/redis-sentinel.md");
     let script = page.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap();
 
     let port = group.sentinels[0].endpoint.port.to_string();

@@ -104,7 +104,7 @@ async fn a_disabled_command_is_named() {
 
 #[tokio::test]
 async fn the_documented_repair_frees_only_a_broken_key() {
-    let page = include_str!("../../../../../docs/stores/redis.md");
+    let page = include_str!("../../../../../docs/reference/stores/redis.md");
     let script = page.split_once("EVAL \"").unwrap().1.split_once('"').unwrap().0;
     let server = Server::start(&[]);
     let store = server.store().await;
