@@ -61,7 +61,7 @@ impl Supervisor<'_> {
                 "the command needs the terminal, but no shell can bring it to the foreground; stopping it",
             );
             self.signal_main_group(Signal::HUP);
-            self.start_termination(self.sigterm_grace_period());
+            self.start_termination(self.kill_timeout());
         } else {
             self.signal_main_group(Signal::CONT);
         }

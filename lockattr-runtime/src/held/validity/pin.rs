@@ -11,7 +11,7 @@ use crate::time::Moment;
 
 /// How long the body may continue after the store has seen its transaction end, so that it receives the commit's
 /// response.
-const COMMIT_GRACE_PERIOD: Duration = Duration::from_secs(1);
+const COMMIT_ALLOWANCE: Duration = Duration::from_secs(1);
 /// How long a pin is trusted after the store last confirmed it. The store is polled far more often, so a longer silence
 /// means that it is unreachable.
 const PIN_CONFIRMATION_TTL: Duration = Duration::from_secs(5);
@@ -65,12 +65,12 @@ impl PinState {
         exclusive_until: Moment,
     ) -> Option<Moment> {
         match (self.confirmed_at, self.ended_at) {
-            (Some(_), Some(ended)) => Some(ended + COMMIT_GRACE_PERIOD),
+            (Some(_), Some(ended)) => Some(ended + COMMIT_ALLOWANCE),
             (Some(seen), None) => Some(
                 (seen + PIN_CONFIRMATION_TTL).max(lost_at + FIRST_PIN_CHECK_TIMEOUT).max(exclusive_until),
             ),
             // No pin was ever confirmed, so the body may only run while the lease itself still excludes other holders.
-            (None, Some(ended)) => Some((ended + COMMIT_GRACE_PERIOD).min(exclusive_until)),
+            (None, Some(ended)) => Some((ended + COMMIT_ALLOWANCE).min(exclusive_until)),
             (None, None) => self.has_statement.then_some(exclusive_until),
         }
     }

@@ -1,4 +1,4 @@
-//! Which bodies may acquire further locks during a shutdown's grace period.
+//! Which bodies may acquire further locks during a shutdown.
 
 use tokio::time::{Instant, sleep};
 

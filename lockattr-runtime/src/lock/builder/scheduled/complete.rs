@@ -35,7 +35,7 @@ pub(super) enum Outcome {
     TooLate,
     /// By a shutdown or `stop_on`, while no body was running.
     Stopped,
-    /// The run has outlasted the grace period, which is already logged.
+    /// The run has outlasted the shutdown's timeout, which is already logged.
     Cut,
     RunFailed(BoxError),
     /// The work may not be done, but this process can do no more for it.

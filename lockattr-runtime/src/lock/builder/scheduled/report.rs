@@ -61,7 +61,8 @@ impl<'a> RunReport<'a> {
     /// Logs the warnings that come due during the run.
     async fn watch(&self) -> ! {
         let Ok(never) =
-            run_until_interrupted(pin!(self.warn_if_grace_ends()), pin!(self.warn_of_overruns())).await;
+            run_until_interrupted(pin!(self.warn_if_shutdown_times_out()), pin!(self.warn_of_overruns()))
+                .await;
         never
     }
 
@@ -85,14 +86,14 @@ impl<'a> RunReport<'a> {
     }
 
     /// A process usually exits right after its shutdown, long before the run loses its lock.
-    async fn warn_if_grace_ends(&self) -> ! {
-        let mut grace_ended = self.job.request.locker.inner.grace_ended.subscribe();
-        drop(grace_ended.wait_for(|has_ended| *has_ended).await);
-        log::print_failure(&self.job.name, self.time, "the run has outlasted the shutdown's grace period");
+    async fn warn_if_shutdown_times_out(&self) -> ! {
+        let mut shutdown_timed_out = self.job.request.locker.inner.shutdown_timed_out.subscribe();
+        drop(shutdown_timed_out.wait_for(|has_ended| *has_ended).await);
+        log::print_failure(&self.job.name, self.time, "the run has outlasted the shutdown's timeout");
         log::left_by_shutdown(&self.job.name, self.time);
         self.is_shutdown_logged.store(true, Ordering::Relaxed);
         // The shutdown waits for this.
-        drop(grace_ended);
+        drop(shutdown_timed_out);
         pending().await
     }
 
