@@ -89,17 +89,17 @@ pub(super) async fn force_needs_the_observed_token<S: Store>(bench: &Bench<S>) {
     let token = must_acquire(store, &lease).await;
     for wrong in [token.get() - 1, token.get() + 1, 0] {
         let response = store.force_release(&lease.key, FencingToken::new(wrong)).await.unwrap();
-        assert_eq!(response, Forced::Changed);
+        assert_eq!(response, Forced::StaleToken);
     }
     assert!(is_held(store, &lease.key).await);
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
-    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
+    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::StaleToken);
     let forced = store.inspect(&lease.key).await.unwrap();
     assert!(forced.as_ref().is_none_or(|record| record.token > token), "{forced:?}");
     let next = must_acquire(store, &rival(&lease)).await;
     assert!(next > token && forced.is_none_or(|record| next > record.token));
     // A token that was observed earlier must not end the next holder's lease.
-    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
+    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::StaleToken);
     assert!(is_held(store, &lease.key).await);
 }
 
@@ -126,7 +126,7 @@ pub(super) async fn an_expired_lease_can_be_forced<S: Store>(bench: &Bench<S>) {
     wait_until_free(store, &lease.key).await;
     // The expired lease still blocks requests that have a lock delay.
     assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Released);
-    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::Changed);
+    assert_eq!(store.force_release(&lease.key, token).await.unwrap(), Forced::StaleToken);
     assert!(
         must_acquire(store, &Lease { lock_delay: Duration::from_secs(600), ..rival(&lease) }).await > token
     );
@@ -134,8 +134,8 @@ pub(super) async fn an_expired_lease_can_be_forced<S: Store>(bench: &Bench<S>) {
 
 pub(super) async fn force_of_an_unknown_key_creates_nothing<S: Store>(bench: &Bench<S>) {
     let key = bench.key("unknown");
-    assert_eq!(bench.store.force_release(&key, FencingToken::new(0)).await.unwrap(), Forced::Changed);
-    assert_eq!(bench.store.force_release(&key, FencingToken::new(1)).await.unwrap(), Forced::Changed);
+    assert_eq!(bench.store.force_release(&key, FencingToken::new(0)).await.unwrap(), Forced::StaleToken);
+    assert_eq!(bench.store.force_release(&key, FencingToken::new(1)).await.unwrap(), Forced::StaleToken);
     assert_eq!(bench.store.inspect(&key).await.unwrap(), None);
 }
 

@@ -184,7 +184,7 @@ pub(super) async fn a_pause_ends_by_itself_and_invents_no_success<S: Store>(benc
     })
     .await;
     let token = store.inspect(&done.key).await.unwrap().unwrap().token;
-    assert_eq!(store.force_release(&done.key, token).await.unwrap(), Forced::Changed);
+    assert_eq!(store.force_release(&done.key, token).await.unwrap(), Forced::StaleToken);
     assert_outcome(store, &done.key, RunOutcome::Succeeded).await;
     take_over(store, &bench.lease("done")).await;
 

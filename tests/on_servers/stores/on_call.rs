@@ -67,7 +67,7 @@ async fn assert_one_holder_ends(store: impl Store) {
         assert!(before[0].age >= before[2].age, "{before:?}");
 
         let hung = guards.remove(1);
-        for expected in [Forced::Released, Forced::Changed] {
+        for expected in [Forced::Released, Forced::StaleToken] {
             assert_eq!(locker.force_release_holder(&key, hung.token()).await.unwrap(), expected);
         }
         guards.push(request.acquire().await.unwrap());
@@ -81,7 +81,7 @@ async fn assert_one_holder_ends(store: impl Store) {
         assert_eq!(locker.inspect(&key).await.unwrap().unwrap().state, RecordState::Free);
 
         let writer = locker.lock(&key).acquire().await.unwrap();
-        assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::Changed);
+        assert_eq!(locker.force_release_holder(&key, last.token()).await.unwrap(), Forced::StaleToken);
         assert_eq!(locker.force_release_holder(&key, writer.token()).await.unwrap(), Forced::Released);
     }
 }

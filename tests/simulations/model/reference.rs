@@ -229,7 +229,7 @@ impl Model {
                 }
                 Forced::Released
             }
-            _ => Forced::Changed,
+            _ => Forced::StaleToken,
         }
     }
 

@@ -164,7 +164,7 @@ impl Store for Broken {
     async fn administer(&self, key: &str, action: AdminAction) -> Result<Option<Administered>, StoreError> {
         let is_forced = matches!(action, AdminAction::ForceRelease(_));
         if is_forced && self.1 == Fault::CannotForceExpired && self.is_free(key).await {
-            return Ok(Some(Administered::Forced(Forced::Changed)));
+            return Ok(Some(Administered::Forced(Forced::StaleToken)));
         }
         self.0.administer(key, action).await
     }
@@ -216,7 +216,7 @@ finds!(a_rejected_release_of_an_expired_lease_is_found: RejectsExpiredRelease, r
 finds!(a_lease_that_cannot_be_forced_is_found: CannotForceExpired, operators::an_expired_lease_can_be_forced, [
     "violates a rule: an expired lease can be forced",
     "administer (\"expired\", ForceRelease(FencingToken(",
-    "→ Some(Forced(Changed))",
+    "→ Some(Forced(StaleToken))",
 ]);
 finds!(
     a_wrong_response_to_an_overtaken_owner_is_found:

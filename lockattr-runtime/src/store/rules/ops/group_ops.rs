@@ -84,7 +84,9 @@ impl Rule for ForceReleaseMember<'_> {
         at: ClockReading,
     ) -> Result<(Forced, Option<WatchEvent>), StoreError> {
         let Self(key, token) = self;
-        let Some(owner) = owner_of_token(record, token, at.now) else { return Ok((Forced::Changed, None)) };
+        let Some(owner) = owner_of_token(record, token, at.now) else {
+            return Ok((Forced::StaleToken, None));
+        };
         let lease = Lease { mode: Mode::Shared, ..Lease::new(Arc::clone(key), owner, Duration::ZERO) };
         Ok((Forced::Released, Release(&lease, None).apply(record, at)?.1))
     }

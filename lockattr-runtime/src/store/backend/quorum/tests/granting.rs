@@ -102,7 +102,7 @@ async fn force_release_frees_nodes_that_missed_the_write_back() {
     assert!(fixture.token(4, "k").await < token);
     for wrong in [token.get() - 1, token.get() + 1] {
         let response = quorum.force_release("k", FencingToken::new(wrong)).await.unwrap();
-        assert_eq!(response, Forced::Changed);
+        assert_eq!(response, Forced::StaleToken);
     }
     assert_eq!(fixture.nodes_holding("k").await.len(), NODES);
     fixture.inject_fault(&[3], Fault::Refuse);

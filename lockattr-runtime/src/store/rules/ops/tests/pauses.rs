@@ -85,7 +85,7 @@ fn other_commands_leave_a_pause_and_its_run_alone() {
 
     assert_eq!(apply(&mut record, Reopen(token), at(9)), Reopened::Paused);
     assert_eq!(apply(&mut record, ForceRelease(&"k".into(), token), at(9)), Forced::Paused);
-    assert_eq!(apply(&mut record, ForceRelease(&"k".into(), token), at(10)), Forced::Changed);
+    assert_eq!(apply(&mut record, ForceRelease(&"k".into(), token), at(10)), Forced::StaleToken);
     assert_eq!(record, before);
     assert_eq!(apply(&mut record, Reopen(token), at(10)), Reopened::Reopened);
 }

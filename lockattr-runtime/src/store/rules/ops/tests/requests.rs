@@ -113,9 +113,9 @@ fn a_suspended_queue_leaves_a_released_key_free() {
 fn a_forced_release_needs_a_lease_and_its_token() {
     let (mut record, owner) = held_record();
     let token = FencingToken::new(record.token);
-    assert_eq!(apply(&mut record, ForceRelease(&owner.key, FencingToken::new(1)), at(1)), Forced::Changed);
+    assert_eq!(apply(&mut record, ForceRelease(&owner.key, FencingToken::new(1)), at(1)), Forced::StaleToken);
     apply(&mut record, Release(&owner, None), at(1));
-    assert_eq!(apply(&mut record, ForceRelease(&owner.key, token), at(1)), Forced::Changed);
+    assert_eq!(apply(&mut record, ForceRelease(&owner.key, token), at(1)), Forced::StaleToken);
 }
 
 #[test]
