@@ -41,7 +41,7 @@ fn crontab(name: &str) -> Vec<String> {
 }
 
 fn wrapper() -> String {
-    let script = block_with(&page("guides/cron.md"), "\"$@\"");
+    let script = block_with(&page("reference/cron.md"), "\"$@\"");
     script.replace(script.split('\'').nth(1).unwrap(), URL)
 }
 
@@ -84,7 +84,7 @@ fn successful_output(command: &mut Command) -> String {
 
 #[test]
 fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
-    let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    let recipe = block_with(&page("reference/cli.md"), "lockattr acquire --key deploy");
     for shell in ["sh", "bash"] {
         for signal in [Signal::TERM, Signal::HUP, Signal::INT] {
             let user = operator();
@@ -107,7 +107,7 @@ fn a_signal_frees_the_deployments_lock_only_after_the_current_step() {
 
 #[test]
 fn the_deployment_locks_the_wrappers_store() {
-    let recipe = block_with(&page("cli.md"), "lockattr acquire --key deploy");
+    let recipe = block_with(&page("reference/cli.md"), "lockattr acquire --key deploy");
     let user = operator();
     write_script(&user, "migrate", "true");
     write_script(&user, "deploy", "./app-lockattr show deploy");
@@ -120,8 +120,8 @@ fn the_deployment_locks_the_wrappers_store() {
 
 #[test]
 fn the_crontab_and_the_unit_need_no_environment() {
-    let page = page("guides/cron.md");
-    let line = crontab("guides/cron.md").remove(0);
+    let page = page("reference/cron.md");
+    let line = crontab("reference/cron.md").remove(0);
     let inner = page.split_once("`… -- ").unwrap().1.split_once('`').unwrap().0;
     let nested = format!("{} -- {inner}", line.rsplit_once(" -- ").unwrap().0);
     let unit = page.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap().to_owned();
@@ -141,7 +141,7 @@ fn the_crontab_and_the_unit_need_no_environment() {
 
 #[test]
 fn only_the_wrapper_chooses_the_prefix() {
-    let line = crontab("guides/cron.md").remove(0);
+    let line = crontab("reference/cron.md").remove(0);
     let user = operator();
     assert_runs(&mut shell_at(&user, FIRST_NIGHT, &line), 0);
     assert_skips(shell_at(&user, "2027-01-11T02:35:00Z", &line).env("LOCKATTR_PREFIX", "stray:"));
@@ -153,7 +153,7 @@ fn only_the_wrapper_chooses_the_prefix() {
 /// The guide's script, with stand-ins for its programs.
 fn install_backup_script(user: &User) {
     let script =
-        block_with(&page("guides/cron.md"), "pg_dump").replace("pg_", "./pg_").replace("ssh", "./ssh");
+        block_with(&page("reference/cron.md"), "pg_dump").replace("pg_", "./pg_").replace("ssh", "./ssh");
     fs::write(user.file("report.sh"), script).unwrap();
     write_script(user, "ssh", "touch tunnel; exec sleep 1000");
     write_script(user, "pg_isready", "rm tunnel 2>/dev/null");
@@ -161,7 +161,7 @@ fn install_backup_script(user: &User) {
 
 #[test]
 fn all_of_the_cron_guides_advice_works_together() {
-    let page = page("guides/cron.md");
+    let page = page("reference/cron.md");
     let advice = |start: &str| page.split('`').find(|code| code.starts_with(start)).expect(start);
     let options = ["--time-zone ", "--rerun-failed", "--expires ", "--max-hold ", "--kill-after ", "--wait "]
         .map(advice);
@@ -170,7 +170,7 @@ fn all_of_the_cron_guides_advice_works_together() {
     let setpriv = if is_root { advice("setpriv").replace(" app", " root") } else { String::new() };
     let line = format!(
         "{} {} {} {}",
-        crontab("guides/cron.md")[0].split_once(" -- ").unwrap().0,
+        crontab("reference/cron.md")[0].split_once(" -- ").unwrap().0,
         options.join(" "),
         advice("… ").replace('…', "").replace("./report.sh", &format!("{setpriv} ./report.sh")),
         advice("2>&1").replace("logger", "./logger")
@@ -193,7 +193,7 @@ fn all_of_the_cron_guides_advice_works_together() {
 
 #[test]
 fn a_standby_or_failed_dump_keeps_the_backup() {
-    let line = crontab("guides/cron.md").remove(0);
+    let line = crontab("reference/cron.md").remove(0);
     let user = operator();
     install_backup_script(&user);
 
@@ -212,7 +212,7 @@ fn a_standby_or_failed_dump_keeps_the_backup() {
 
 #[test]
 fn the_cronjobs_retry_repeats_a_failed_run() {
-    let manifest = block_with(&page("guides/cron.md"), "kind: CronJob");
+    let manifest = block_with(&page("reference/cron.md"), "kind: CronJob");
     let field = |name: &str| {
         let value = manifest.lines().find_map(|line| line.trim().strip_prefix(name)).expect(name);
         value.replace(['[', ']', ','], "")
@@ -258,13 +258,15 @@ fn a_job_and_its_equivalent_run_share_their_runs() {
 
 #[test]
 fn a_paused_night_is_run_by_hand() {
-    let jobs = page("guides/operating-jobs.md");
+    let jobs = page("guide/operating-jobs.md")
+        .replace("\nlockattr ", "\n./app-lockattr ")
+        .replace("`lockattr ", "`./app-lockattr ");
     let steps = block_with(&jobs, "lockattr pause");
     let [pause, show, resume]: [&str; 3] = steps.lines().collect::<Vec<_>>().try_into().unwrap();
     let by_hand = block_with(&jobs, "--catch-up");
     let reopen = jobs.split('`').find(|code| code.ends_with("lockattr reopen report")).unwrap();
     // A paused job would stand by for an hour.
-    let line = crontab("guides/cron.md")[0].replace(" -- ", " --wait 0 -- ");
+    let line = crontab("reference/cron.md")[0].replace(" -- ", " --wait 0 -- ");
     let user = operator();
     assert_runs(&mut shell_at(&user, FIRST_NIGHT, &line), 0);
 
