@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::adaptive::{Adaptation, Demand, Sample};
+use super::adaptation::{Adaptation, Demand, Sample};
 use crate::rt::sync::Mutex;
 
 pub(super) struct SlotQueue(Mutex<State>);
