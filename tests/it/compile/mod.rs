@@ -60,6 +60,17 @@ fn the_warning_about_an_unbound_guard_names_a_binding_that_keeps_the_lock() {
     );
 }
 
+#[cfg(feature = "cron")]
+#[test]
+fn the_error_about_a_job_names_its_wrong_return_type() {
+    let errors = stderr(&TestProgram::new("job_result", "2024").clippy());
+    for returned in ["`()`", "`std::result::Result<u64,"] {
+        let message = format!("must return `Result<(), E>`, but this one returns {returned}");
+        assert!(errors.contains(&message), "{errors}");
+    }
+    assert!(!errors.contains("pinning"), "{errors}");
+}
+
 #[test]
 fn the_expansion_works_with_a_renamed_crate_and_no_prelude() {
     TestProgram { name: "locks", ..TestProgram::new("renamed", "2024") }.compile_and_run();

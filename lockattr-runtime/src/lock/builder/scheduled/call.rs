@@ -25,12 +25,12 @@ use crate::ticks;
 
 impl Job {
     /// Fails only if every later call would too.
-    pub(super) async fn call<E: Into<BoxError>>(
+    pub(super) async fn call(
         &self,
         time: Timestamp,
         standby: &Standby<'_>,
         previous: Option<LastRun>,
-        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), BoxError>,
     ) -> Result<Outcome, LockError> {
         let Some(left) = self.time_left(time) else { return Ok(Outcome::TooLate) };
         let report = &RunReport::new(self, time);
@@ -64,12 +64,12 @@ impl Job {
         Ok(outcome)
     }
 
-    async fn attempt_with_permit<E: Into<BoxError>>(
+    async fn attempt_with_permit(
         &self,
         permit: LockBuilder,
         standby: &Standby<'_>,
         report: &RunReport<'_>,
-        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), BoxError>,
     ) -> Result<Outcome, LockError> {
         // Kept apart from the permit's result, because a permit that is lost after the run must not hide its success.
         let mut outcome = None;
@@ -119,17 +119,14 @@ impl Job {
         }
     }
 
-    async fn attempt<E: Into<BoxError>>(
+    async fn attempt(
         &self,
         previous: Option<LastRun>,
         report: &RunReport<'_>,
-        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E>,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), BoxError>,
     ) -> Result<Outcome, LockError> {
         let request = self.scheduled_request(report.time, previous.as_ref());
-        match request
-            .run_fallible(async move |held| report.run(held, body).await.map_err(Into::<BoxError>::into))
-            .await
-        {
+        match request.run_fallible(async move |held| report.run(held, body).await).await {
             Ok(Ok(())) => Ok(Outcome::Done),
             Ok(Err(error)) => Ok(Outcome::RunFailed(error)),
             Err(error) => self.classify(error, report),

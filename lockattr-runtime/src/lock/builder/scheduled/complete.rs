@@ -60,10 +60,10 @@ struct Progress<'a> {
 }
 
 impl Job {
-    pub(super) async fn complete<E: Into<BoxError>>(
+    pub(super) async fn complete(
         &self,
         time: Timestamp,
-        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), E> + Clone,
+        body: impl AsyncFnOnce(ScheduledRun) -> Result<(), BoxError> + Clone,
     ) -> Result<(), LockError> {
         let standby = Standby::new(self, time);
         let mut progress = Progress::new(self, time);
