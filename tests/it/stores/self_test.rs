@@ -5,7 +5,7 @@
 mod broken;
 
 use lockattr::store::custom::{ListRequest, Store};
-use lockattr::store::{CheckOutcome, MemoryStore};
+use lockattr::store::{CheckOutcome, FaultStore, MemoryStore, Verb};
 use lockattr::{LockError, Locker};
 
 use self::broken::{BrokenStore, Fault};
@@ -39,6 +39,14 @@ async fn a_store_error_is_neither_a_pass_nor_a_violation() {
     assert!(report.checks.iter().any(|check| check.outcome == not_run), "{report}");
     assert!(!report.passed() && report.failures().count() == 0, "{report}");
     assert_eq!(store.list(ListRequest::new("", None, 10)).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn one_lost_response_does_not_keep_a_check_from_running() {
+    let store = FaultStore::new(MemoryStore::new());
+    store.faults().once(Verb::Acquire, lockattr::store::Fault::LoseAnswer);
+    let report = run(|| store.clone()).await;
+    assert!(report.checks.iter().all(|check| check.outcome == CheckOutcome::Passed), "{report}");
 }
 
 #[tokio::test]
