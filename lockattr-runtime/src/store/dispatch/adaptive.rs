@@ -56,9 +56,9 @@ pub(super) async fn supervise<T, E: From<StoreError>>(
     });
 
     let (latency, has_succeeded) = (started.elapsed(), result.is_ok());
-    // A cancellation says nothing about the server, unless it comes so late that it is probably a timeout.
-    let is_telling =
-        has_succeeded || fail_if_caller_cancelled().is_ok() || latency > demand.target_latency() * 3;
+    // A cancellation says nothing about the server, unless it comes so late that it is probably a timeout. Nor may a
+    // success that came too late for its caller raise the limit, which would make the next ones later still.
+    let is_telling = fail_if_caller_cancelled().is_ok() || latency > demand.target_latency() * 3;
     if is_telling && demand.keys > 0 {
         slots.adapt(Sample { demand, concurrency, latency, has_succeeded });
     }

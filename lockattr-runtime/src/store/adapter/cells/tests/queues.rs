@@ -63,6 +63,26 @@ async fn the_limit_doubles_while_operations_succeed_up_to_the_maximum() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn operations_that_outlast_their_callers_do_not_raise_the_limit() {
+    let (dispatcher, started) = (dispatcher(100), Arc::new(AtomicU64::new(0)));
+    for _ in 0..2 {
+        let mut callers = JoinSet::new();
+        for _ in 0..100 {
+            let started = Arc::clone(&started);
+            callers.spawn(run(dispatcher.clone(), Priority::Other, None, async move {
+                started.fetch_add(1, Ordering::Relaxed);
+                sleep(SECOND / 2).await;
+                Ok(())
+            }));
+        }
+        sleep(SECOND / 4).await;
+        drop(callers);
+        sleep(SECOND).await;
+        assert_eq!(started.swap(0, Ordering::Relaxed), 32);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_excess_is_rejected_unsent_until_a_caller_is_cancelled() {
     let (dispatcher, caller) = hanging_dispatcher().await;
     let send = |priority| run(dispatcher.clone(), priority, Some(Duration::ZERO), async { Ok(()) });
