@@ -66,3 +66,10 @@ async fn an_acquisition_on_another_task_is_woken_when_it_is_abandoned() {
     abandonment.abandon(false);
     assert!(!task.await.unwrap().unwrap_err().is_unknown());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_has_nothing_to_release_for_a_call_that_has_only_read() {
+    let locker = crate::Locker::simulated(store_stalling_after(0), &crate::SimMachine::new(1));
+    tokio::time::timeout(SECOND / 10, locker.lock("k").acquire()).await.expect_err("the cells have stalled");
+    assert!(locker.shutdown(Duration::ZERO).await.is_empty());
+}
