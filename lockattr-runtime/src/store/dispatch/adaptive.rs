@@ -44,7 +44,7 @@ pub(super) async fn supervise<T, E: From<StoreError>>(
             sleep(latency * 2).await;
             release_slot_early();
         }
-        pending().await
+        pending::<()>().await;
     });
     // On a dead connection, the operation would keep its socket long after its caller has timed out and retried.
     let stale = pin!(async {
