@@ -79,7 +79,7 @@ pub(crate) fn renew_sql(table: &TableName, lease: &Lease) -> Template {
 }
 
 /// The assignments that release the row `l`. If the expression `is_one_off` holds, they may mark the row, as
-/// [`one_off_retention`] describes.
+/// [`one_off_retention`](crate::lease::one_off_retention) describes.
 pub(crate) fn release_assignments_sql(is_one_off: &str) -> String {
     format!(
         "owner = null, last_owner = l.owner, expires_at = null, idle_since = {CLOCK}, \
