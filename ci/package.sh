@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packages the crates as they would be published, runs the README's first example in a new project that depends on those
+# Packages the crates as they would be published, runs the README's "Try it" in a new project that depends on those
 # packages, and builds them with every feature. This catches files that are missing from a package.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -53,9 +53,10 @@ debug = false
 [workspace]
 members = ["crates/*"]
 TOML
-awk '/^```rust/ { on = 1; next } /^```/ && on { exit } on' crates/lockattr/README.md >src/main.rs
+awk '/^## Try it/ { found = 1 } found && /^```rust/ { on = 1; next } /^```/ && on { exit } on' \
+    crates/lockattr/README.md >src/main.rs
 export CARGO_TARGET_DIR=$target
-cargo run --offline --package search | tee output
+LOCKATTR_URL=sqlite://$PWD/locks.db cargo run --offline --package search | tee output
 grep --quiet 'done$' output
 cargo build --offline --workspace --all-features
 # That build unifies the features of dependencies, which hides any that a package fails to request.
