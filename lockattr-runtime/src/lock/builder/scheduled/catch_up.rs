@@ -40,7 +40,7 @@ impl Job {
     /// Logs the reason if it returns `false`.
     async fn find_evidence(&self, time: Timestamp) -> Result<bool, LockError> {
         let locker = &self.request.locker;
-        let record = locker.inspect(self.name.key()).await?;
+        let record = self.record_read(locker.inspect(self.name.key()).await)?;
         let now = self.now();
         let Some(window) = self.schedule.window_for(time, now) else { return Ok(false) };
         let run = record.as_ref().and_then(|record| record.last_run.as_ref());

@@ -46,7 +46,7 @@ impl<'a> Standby<'a> {
     /// Continues with the key's last run if the job should make an attempt.
     pub(super) async fn read(&self) -> ControlFlow<Outcome, Option<LastRun>> {
         let (job, has_seen_run) = (self.job, self.has_seen_run.load(Ordering::Relaxed));
-        let record = match job.request.locker.inspect_job(job.name.key()).await {
+        let record = match job.record_read(job.request.locker.inspect_job(job.name.key()).await) {
             Ok(record) => record,
             Err(error) if error.is_retryable() || has_seen_run => {
                 return Break(Outcome::NotAcquired(error));

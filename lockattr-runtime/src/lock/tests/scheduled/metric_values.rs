@@ -72,6 +72,31 @@ async fn a_standby_reports_only_a_recorded_success_and_dates_it_back() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_job_counts_an_outage_until_it_can_read_again() {
+    // A job that is due at its start first reads whether to catch up.
+    for due_in in [0, 5] {
+        let sums = SummingRecorder::default();
+        let _recorder = metrics_0_24::set_default_local_recorder(&sums);
+        let fixture = Fixture::new();
+        let _other_holder = fixture.other().lock("k").await.expect("it is free");
+        fixture.store.faults().always(Verb::Inspect, Fault::Refuse);
+        fixture.spawn(fixture.locker.lock("k"), daily_at(start() + due_in * SECOND), async |_| Ok(()));
+        for _ in 0..5 {
+            sleep(120 * SECOND).await;
+            assert!(sums.gauge("lockattr_store_outages") > 0.5, "{due_in}");
+        }
+
+        fixture.store.faults().heal();
+        sleep(60 * SECOND).await;
+        assert!(sums.gauge("lockattr_store_outages") < 0.5, "{due_in}");
+        assert_eq!(
+            ["store unavailable", "store recovered"].map(|line| fixture.log.text().matches(line).count()),
+            [1, 1]
+        );
+    }
+}
+
 /// The signal must not change which nested calls a shutdown admits.
 #[tokio::test(start_paused = true)]
 async fn a_run_whose_nested_job_was_left_to_its_rerun_is_no_success() {
