@@ -21,7 +21,7 @@ impl Job {
     pub(super) async fn may_catch_up(&self, time: Timestamp) -> bool {
         let mut failure = None;
         while !self.wait().is_zero() && self.time_left(time).is_some() {
-            match self.unless_stopped(self.find_evidence(time)).await {
+            match self.unless_stopped(self.find_evidence(time)).await.map(|found| self.record_read(found)) {
                 Some(Err(error)) => {
                     if !self.retries(failure.insert(error)) {
                         break;
@@ -40,7 +40,7 @@ impl Job {
     /// Logs the reason if it returns `false`.
     async fn find_evidence(&self, time: Timestamp) -> Result<bool, LockError> {
         let locker = &self.request.locker;
-        let record = self.record_read(locker.inspect(self.name.key()).await)?;
+        let record = locker.inspect(self.name.key()).await?;
         let now = self.now();
         let Some(window) = self.schedule.window_for(time, now) else { return Ok(false) };
         let run = record.as_ref().and_then(|record| record.last_run.as_ref());
