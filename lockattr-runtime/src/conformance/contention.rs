@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
 
 use super::child;
-use super::fixture::{Bench, POLL_INTERVAL, acquire_with_retries, must_acquire, release_with_retries};
+use super::fixture::{Bench, POLL_INTERVAL, acquire_with_retries, must_acquire, resend};
 use crate::lease::Lease;
 use crate::store::{Store, StoreExt as _};
 
@@ -26,7 +26,7 @@ pub(super) async fn eight_tasks_never_overlap<S: Store>(bench: &Bench<S>) {
                 tokens.lock().unwrap().push(token);
                 tokio::time::sleep(POLL_INTERVAL / 20).await;
                 inside.fetch_sub(1, Ordering::SeqCst);
-                store.release_one(&lease, None).await.unwrap();
+                resend(|| store.release_one(&lease, None)).await;
                 tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         });
@@ -63,7 +63,7 @@ pub(super) async fn an_expired_lease_has_one_successor<S: Store>(bench: &Bench<S
                 );
                 tokio::time::sleep(POLL_INTERVAL).await;
                 inside[number].fetch_sub(1, Ordering::SeqCst);
-                release_with_retries(&*store, &lease).await;
+                resend(|| store.release_one(&lease, None)).await;
             });
         }
     }

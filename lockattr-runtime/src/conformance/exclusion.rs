@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, rival};
+use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, resend, rival};
 use crate::lease::{Acquired, Lease, Mode};
 use crate::store::{Feature, Store, StoreExt as _};
 
@@ -83,7 +83,7 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
             requests.spawn(async move {
                 let response = store.acquire_one(&lease).await;
                 if response.is_err() {
-                    store.release_one(&lease, None).await.unwrap();
+                    resend(|| store.release_one(&lease, None)).await;
                 }
                 response
             });

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::any::AnyStore;
 use super::operation_log::OperationLog;
+use crate::error::StoreError;
 use crate::lease::{Acquired, FencingToken, Holder, Lease, Owner, RecordState};
 use crate::rt::future::BoxFuture;
 use crate::store::{Feature, Store, StoreExt as _};
@@ -193,20 +194,25 @@ pub(super) async fn acquire_with_retries<S: Store>(store: &S, like: &Lease) -> (
     }
 }
 
-/// Releases a lease, and like the locker, resends a request whose outcome is unknown.
+/// Like the locker, resends a request that has lost its races, or whose outcome is unknown.
 ///
-/// MinIO closes a connection without notice after a conflict, so a task that loses a race can break the next request
-/// of any task on the same handle.
-pub(super) async fn release_with_retries<S: Store>(store: &S, lease: &Lease) {
+/// MinIO closes a connection without notice after a conflict, which can break a write. If another owner then changes the
+/// record, the store cannot tell whether that write was applied. So every request that races with a write needs this.
+pub(super) async fn resend<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
     const MAX_ATTEMPTS: u32 = 3;
 
     let mut attempts = 1;
-    while let Err(error) = store.release_one(lease, None).await {
-        assert!(
-            error.is_unknown() && attempts < MAX_ATTEMPTS,
-            "release attempt {attempts} failed: {error:?}"
-        );
-
+    loop {
+        match request().await {
+            Ok(response) => return response,
+            Err(error) if error.has_lost_races() => continue,
+            Err(error) => {
+                assert!(
+                    error.is_unknown() && attempts < MAX_ATTEMPTS,
+                    "attempt {attempts} failed: {error:?}"
+                );
+            }
+        }
         attempts += 1;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -248,7 +254,7 @@ mod tests {
         must_acquire(&store, &lease).await;
         store.faults().times(Verb::Release, count, fault);
 
-        release_with_retries(&store, &lease).await;
+        resend(|| store.release_one(&lease, None)).await;
 
         assert!(!is_held(&store, &lease.key).await);
     }
@@ -259,13 +265,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    #[should_panic(expected = "release attempt 3 failed")]
+    #[should_panic(expected = "attempt 3 failed")]
     async fn a_store_that_keeps_losing_releases_fails() {
         release_despite(3, Fault::LoseRequest).await;
     }
 
     #[tokio::test(start_paused = true)]
-    #[should_panic(expected = "release attempt 1 failed")]
+    #[should_panic(expected = "attempt 1 failed")]
     async fn a_rejected_release_fails_at_once() {
         release_despite(1, Fault::Refuse).await;
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, rival, state};
-use crate::lease::{Lease, RecordState, Renewed};
+use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, resend, rival, state};
+use crate::lease::{Acquired, Lease, RecordState, Renewed};
 use crate::store::{Store, StoreExt as _};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -84,8 +84,9 @@ pub(super) async fn collect_removes_nothing_that_was_just_taken<S: Store>(bench:
         must_acquire(store, &first).await;
         store.release_one(&first, None).await.unwrap();
         let next = rival(&first);
-        let (collected, _) = tokio::join!(other.collect(Duration::ZERO, 1000), must_acquire(store, &next));
-        collected.unwrap();
+        let (_, response) =
+            tokio::join!(resend(|| other.collect(Duration::ZERO, 1000)), resend(|| store.acquire_one(&next)));
+        assert!(matches!(response, Acquired::Granted { .. }), "{response:?}");
         assert_busy(&other, &rival(&first)).await;
         assert!(matches!(store.renew(&next).await.unwrap(), Renewed::Renewed { .. }));
         store.release_one(&next, None).await.unwrap();

@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
-use super::fixture::{
-    Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, release_with_retries, rival,
-};
+use super::fixture::{Bench, POLL_INTERVAL, acquire_with_retries, block_on, must_acquire, resend, rival};
 use crate::lease::{Released, Renewed};
 use crate::store::{ListRequest, Store, StoreExt as _};
 
@@ -82,7 +80,7 @@ pub(super) async fn threads_with_runtimes_of_their_own_share_a_handle<S: Store>(
                 tokens.lock().unwrap().push(token);
                 tokio::task::yield_now().await;
                 inside.fetch_sub(1, Ordering::SeqCst);
-                release_with_retries(&*store, &lease).await;
+                resend(|| store.release_one(&lease, None)).await;
                 tokio::time::sleep(POLL_INTERVAL / 10).await;
             }
         };

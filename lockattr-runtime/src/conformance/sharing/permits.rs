@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{contend, reader};
-use crate::conformance::fixture::{Bench, assert_busy, must_acquire, rival, state, take_over};
-use crate::error::StoreError;
+use crate::conformance::fixture::{Bench, assert_busy, must_acquire, resend, rival, state, take_over};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
@@ -74,12 +73,12 @@ pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<
         let (store, mut admitted) = (bench.new_handle().await, 0);
         loop {
             let lease = rival(&first);
-            match retry_lost_races(async || store.acquire_one(&lease).await).await {
+            match resend(|| store.acquire_one(&lease)).await {
                 Acquired::Granted { .. } => admitted += 1,
                 Acquired::Taken { .. } => return admitted,
                 other => panic!("{other:?}"),
             }
-            retry_lost_races(async || store.release_one(&lease, Some(Duration::from_hours(1))).await).await;
+            resend(|| store.release_one(&lease, Some(Duration::from_hours(1)))).await;
             assert!(admitted <= COUNT);
         }
     };
@@ -87,15 +86,6 @@ pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<
     let admitted: u32 = join_all([(); 3].map(|()| call_until_full())).await.into_iter().sum();
     assert_eq!(admitted, COUNT);
     assert!(matches!(state(&*bench.store, &first.key).await, Some(RecordState::Kept { .. })));
-}
-
-async fn retry_lost_races<T>(request: impl AsyncFn() -> Result<T, StoreError>) -> T {
-    loop {
-        match request().await {
-            Err(error) if error.has_lost_races() => {}
-            result => return result.unwrap(),
-        }
-    }
 }
 
 /// Readers are refused. A store may refuse another count too, but if it admits that, it applies the caller's own.
@@ -125,4 +115,24 @@ pub(in crate::conformance) async fn another_number_of_permits_is_refused<S: Stor
 pub(in crate::conformance) async fn permits_are_never_exceeded<S: Store>(bench: &Bench<S>) {
     let one = (permits(&bench.lease("k"), 3), 33);
     contend(bench, &vec![one; 7]).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::a_large_rate_limit_admits_exactly_its_count as case;
+    use crate::conformance::fixture::run;
+    use crate::store::{Fault, FaultStore, MemoryStore, Verb};
+
+    #[test]
+    fn an_unknown_outcome_does_not_fail_the_large_rate_limit() {
+        for verb in [Verb::Acquire, Verb::Release] {
+            for fault in [Fault::LoseRequest, Fault::LoseAnswer] {
+                let store = FaultStore::new(MemoryStore::new());
+                store.faults().once(verb, fault);
+                run(move |_| ready(store.clone()), "unknown", "unknown", |bench| Box::pin(case(bench)));
+            }
+        }
+    }
 }
