@@ -1,12 +1,8 @@
 //! Calls that a tight loop on an exclusive key does not show: a rare call, a lone reader and a large rate limit.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use lockattr::Locker;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{interval, sleep};
 
 use crate::servers::pair::Pair;
@@ -14,6 +10,7 @@ use crate::servers::postgres::Postgres;
 use crate::servers::redis::Redis;
 use crate::servers::{Failure, Server, proxy};
 use crate::table::Table;
+use crate::traffic::Traffic;
 
 /// Long enough for the round trips to outweigh the work.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -59,35 +56,15 @@ async fn connect_from_afar(server: &Server) -> Result<Locker, Failure> {
 /// Calls at a steady rate, so that the key has about `holds` minimum holds, spread over their whole length.
 async fn bytes_per_call(server: &Server, holds: u32) -> Result<usize, Failure> {
     const COUNTED: u32 = 66;
-    let bytes = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&bytes);
-    let address = proxy::start(server.endpoint.address(), move |client, server| async move {
-        let (client, server) = (client.into_split(), server.into_split());
-        tokio::join!(forward(client.0, server.1, &counter), forward(server.0, client.1, &counter))
-    });
-
-    let locker = Locker::connect(&server.url_at(address.await?)).await?;
+    let (locker, traffic) = Traffic::connect(server).await?;
     let call = locker.lock(format!("rate:{holds}")).permits(2 * holds).min_hold(CALL_INTERVAL * holds);
     let mut ticks = interval(CALL_INTERVAL);
     for number in 0..holds + COUNTED {
         if number == holds {
-            bytes.store(0, Ordering::Relaxed);
+            traffic.take();
         }
         ticks.tick().await;
         call.clone().run(async |_| ()).await?;
     }
-    Ok(bytes.load(Ordering::Relaxed) / usize::try_from(COUNTED)?)
-}
-
-async fn forward(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
-    bytes: &AtomicUsize,
-) -> std::io::Result<()> {
-    let mut buffer = vec![0; 16 * 1024];
-    while let length @ 1.. = from.read(&mut buffer).await? {
-        bytes.fetch_add(length, Ordering::Relaxed);
-        to.write_all(&buffer[..length]).await?;
-    }
-    Ok(())
+    Ok(traffic.take().iter().sum::<usize>() / usize::try_from(COUNTED)?)
 }
