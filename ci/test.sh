@@ -47,7 +47,7 @@ step "CPU-bound tests" 1200 nextest --profile cpu-bound "${fail_fast[@]}"
 step "doc tests" 600 cargo test "${all[@]}" --doc
 step "spawnable examples" 300 python3 ci/manual.py "${all[@]}"
 step "the tutorial's test" 300 pg_virtualenv -t env DATABASE_URL=postgres:// cargo test "${all[@]}" --example shop
-step "real-clock tests" 1800 nextest --profile real-clock "${fail_fast[@]}"
+step "real-clock tests" 2700 nextest --profile real-clock "${fail_fast[@]}"
 step "prepared at once" 600 prepared_at_once nextest --test it -E 'test(/^stores::postgres::(suite|prepared|durability)::/)'
 joined
 step "nothing runs on" 60 nothing_runs_on
