@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, resend, rival};
+use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, resend, retry, rival};
 use crate::lease::{Acquired, Lease, Mode};
 use crate::store::{Feature, Store, StoreExt as _};
 
@@ -66,7 +66,7 @@ pub(super) async fn of_many_first_requests_one_is_granted<S: Store>(bench: &Benc
         let mut requests = JoinSet::new();
         for _ in 0..8 {
             let (store, lease) = (bench.new_handle().await, rival(&lease));
-            requests.spawn(async move { acquire_retrying_errors(&store, &lease).await });
+            requests.spawn(async move { retry(|| store.acquire_one(&lease)).await });
         }
         let responses = requests.join_all().await;
         let grants = responses.iter().filter(|response| matches!(response, Acquired::Granted { .. })).count();
@@ -100,17 +100,6 @@ pub(super) async fn of_many_first_requests_at_most_one_is_granted<S: Store>(benc
             .await;
         }
     }
-}
-
-/// Retries if the store fails, as the locker does: a conflict is an error, never a grant.
-async fn acquire_retrying_errors<S: Store>(store: &S, lease: &Lease) -> Acquired {
-    for _ in 0..20 {
-        match store.acquire_one(lease).await {
-            Ok(response) => return response,
-            Err(_) => tokio::time::sleep(super::fixture::POLL_INTERVAL).await,
-        }
-    }
-    panic!("the store failed twenty times on {}", lease.key);
 }
 
 pub(super) async fn a_mode_that_is_not_supported_is_refused<S: Store>(bench: &Bench<S>) {

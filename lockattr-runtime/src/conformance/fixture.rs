@@ -194,10 +194,11 @@ pub(super) async fn acquire_with_retries<S: Store>(store: &S, like: &Lease) -> (
     }
 }
 
-/// Like the locker, resends a request that has lost its races, or whose outcome is unknown.
+/// Like the locker, resends a request whose outcome is unknown. Any other error fails the case.
 ///
 /// MinIO closes a connection without notice after a conflict, which can break a write. If another owner then changes the
-/// record, the store cannot tell whether that write was applied. So every request that races with a write needs this.
+/// record, the store cannot tell whether that write was applied. So every request that races with a write needs this, or
+/// [`retry`].
 pub(super) async fn resend<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
     const MAX_ATTEMPTS: u32 = 3;
 
@@ -205,7 +206,6 @@ pub(super) async fn resend<T, F: Future<Output = Result<T, StoreError>>>(request
     loop {
         match request().await {
             Ok(response) => return response,
-            Err(error) if error.has_lost_races() => continue,
             Err(error) => {
                 assert!(
                     error.is_unknown() && attempts < MAX_ATTEMPTS,
@@ -215,6 +215,24 @@ pub(super) async fn resend<T, F: Future<Output = Result<T, StoreError>>>(request
         }
         attempts += 1;
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Repeats a request after a transient error, where so many owners write one record that a store may give up on it.
+pub(super) async fn retry<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
+    let started = tokio::time::Instant::now();
+    loop {
+        match request().await {
+            Ok(response) => return response,
+            Err(error) => {
+                let waited = started.elapsed();
+                assert!(
+                    error.is_retryable() && waited < WAIT_TIMEOUT * 2,
+                    "failed after {waited:?}: {error:?}"
+                );
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL / 10).await;
     }
 }
 
@@ -274,5 +292,15 @@ mod tests {
     #[should_panic(expected = "attempt 1 failed")]
     async fn a_rejected_release_fails_at_once() {
         release_despite(1, Fault::Refuse).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    #[should_panic(expected = "failed after 60")]
+    async fn a_store_that_always_fails_does_not_hang_a_case() {
+        let store = FaultStore::new(MemoryStore::new());
+        let lease = Lease::new("k", Owner::random(), Duration::from_secs(600));
+        store.faults().always(Verb::Acquire, Fault::Refuse);
+
+        retry(|| store.acquire_one(&lease)).await;
     }
 }

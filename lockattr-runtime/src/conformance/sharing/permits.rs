@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{contend, reader};
-use crate::conformance::fixture::{Bench, assert_busy, must_acquire, resend, rival, state, take_over};
+use crate::conformance::fixture::{Bench, assert_busy, must_acquire, retry, rival, state, take_over};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
 use crate::store::{Store, StoreExt as _};
 use crate::time::Moment;
@@ -73,12 +73,12 @@ pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<
         let (store, mut admitted) = (bench.new_handle().await, 0);
         loop {
             let lease = rival(&first);
-            match resend(|| store.acquire_one(&lease)).await {
+            match retry(|| store.acquire_one(&lease)).await {
                 Acquired::Granted { .. } => admitted += 1,
                 Acquired::Taken { .. } => return admitted,
                 other => panic!("{other:?}"),
             }
-            resend(|| store.release_one(&lease, Some(Duration::from_hours(1)))).await;
+            retry(|| store.release_one(&lease, Some(Duration::from_hours(1)))).await;
             assert!(admitted <= COUNT);
         }
     };
