@@ -13,9 +13,8 @@ use crate::servers::mongodb::MongoDb;
 use crate::servers::postgres::Postgres;
 use crate::servers::redis::Redis;
 use crate::servers::s3::S3;
-use crate::servers::{Failure, Server};
+use crate::servers::{Failure, Server, number_after};
 use crate::traffic::Traffic;
-use crate::writes::number_after;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const MINUTES_PER_MONTH: usize = 30 * 24 * 60;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use lockattr::Locker;
 use tokio::time::interval;
 
-use crate::servers::etcd::Etcd;
+use crate::servers::etcd::{self, Etcd};
 use crate::servers::mariadb::MariaDb;
 use crate::servers::postgres::{Postgres, binary_path};
 use crate::servers::redis::Redis;
-use crate::servers::{Failure, Program as _, Server};
+use crate::servers::{Failure, Program as _, Server, number_after};
 
 const HOLDS: u32 = 50;
 const CALL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,9 +28,7 @@ pub(crate) async fn measure() -> Result<(), Failure> {
 
     let server = Server::start(Etcd::standalone()?)?;
     report("etcd's database", &server, || {
-        let url = format!("http://{}/metrics", server.endpoint.address());
-        let metrics = Command::new("curl").args(["--noproxy", "*", &url]).output()?.stdout;
-        number_after(&String::from_utf8(metrics)?, "etcd_mvcc_db_total_size_in_use_in_bytes ")
+        etcd::metric(server.endpoint.address(), "etcd_mvcc_db_total_size_in_use_in_bytes")
     })
     .await?;
 
@@ -58,11 +56,4 @@ async fn report(name: &str, server: &Server, size: impl Fn() -> Result<u64, Fail
     }
     println!("  {name:<18} {:>6}", (size()? - before) / u64::from(HOLDS));
     Ok(())
-}
-
-/// etcd prints large numbers with an exponent.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
-pub(crate) fn number_after(text: &str, name: &str) -> Result<u64, Failure> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)).ok_or("the value is missing")?;
-    Ok(value.trim().parse::<f64>()? as u64)
 }

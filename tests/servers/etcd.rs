@@ -112,9 +112,12 @@ fn candidate_binaries() -> Vec<PathBuf> {
 
 /// How many Raft proposals the member has committed.
 pub fn raft_writes(member: SocketAddr) -> Result<u64, Failure> {
+    metric(member, "etcd_server_proposals_committed_total")
+}
+
+/// Reads one of the member's metrics that has no labels.
+pub fn metric(member: SocketAddr, name: &str) -> Result<u64, Failure> {
     let mut stream = TcpStream::connect(member)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    let metrics = std::io::read_to_string(stream)?;
-    let count = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_proposals_committed_total "));
-    Ok(count.ok_or("the metric is missing")?.parse()?)
+    super::number_after(&std::io::read_to_string(stream)?, &format!("{name} "))
 }

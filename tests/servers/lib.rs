@@ -261,3 +261,10 @@ fn conda_binary(package: &str, name: &str) -> PathBuf {
     let installed = cache.map(|cache| cache.join(format!("lockattr/{package}/bin/{name}")));
     installed.filter(|path| path.exists()).unwrap_or_else(|| name.into())
 }
+
+/// The number on the line that starts with `name`, in a server's statistics. etcd prints large ones with an exponent.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is a count")]
+pub fn number_after(text: &str, name: &str) -> Result<u64, Failure> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value.ok_or_else(|| format!("`{name}` is missing"))?.trim().parse::<f64>()? as u64)
+}
