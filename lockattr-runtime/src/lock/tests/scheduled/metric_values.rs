@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::lock::tests::metric_values::SummingRecorder;
+use crate::rt::future::BoxFuture;
+use crate::store::contract::{Occasion, ServerMonitor};
 
 fn runs(sums: &SummingRecorder, job: &str) -> [u64; 3] {
     ["succeeded", "failed", "cancelled"]
@@ -139,4 +141,48 @@ async fn a_paused_time_has_no_success_until_it_is_made_up_for() {
         assert_eq!(run.await.expect("it is free"), result);
         assert_eq!(success_age(&sums, "k").is_some(), result.is_ok());
     }
+}
+
+/// A server whose check for a restart fails until this time.
+#[derive(Debug)]
+struct UncheckableUntil(tokio::time::Instant);
+
+impl ServerMonitor for UncheckableUntil {
+    fn known_grace(&self, _: &Lease, _: Occasion) -> Option<Duration> {
+        Some(Duration::ZERO)
+    }
+
+    fn check<'a>(&'a self, _: &'a [&'a Lease], _: Occasion) -> BoxFuture<'a, Result<Duration, StoreError>> {
+        let works = self.0 <= tokio::time::Instant::now();
+        Box::pin(
+            async move { works.then_some(Duration::ZERO).ok_or_else(|| StoreError::refused("no check")) },
+        )
+    }
+
+    fn changed_at(&self) -> Moment {
+        Moment::from_nanos(0)
+    }
+
+    fn time_to_confirm(&self, _: &Lease, _: Moment) -> Option<Duration> {
+        None
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_catch_up_counts_an_outage_while_only_its_check_for_a_restart_fails() {
+    let sums = SummingRecorder::default();
+    let _recorder = metrics_0_24::set_default_local_recorder(&sums);
+    let fixture = Fixture::new();
+    let monitor = Arc::new(UncheckableUntil(tokio::time::Instant::now() + 150 * SECOND));
+    fixture.locker.inner.monitor.set(monitor).expect("a memory store has none");
+    fixture.spawn(fixture.locker.lock("k"), due_now(), async |_| Ok(()));
+
+    for expected in [(true, 0), (false, 1)] {
+        sleep(120 * SECOND).await;
+        assert_eq!((sums.gauge("lockattr_store_outages") > 0.5, fixture.runs()), expected);
+    }
+    assert_eq!(
+        ["store unavailable", "store recovered"].map(|line| fixture.log.text().matches(line).count()),
+        [1, 1]
+    );
 }
