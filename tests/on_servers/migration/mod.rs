@@ -1,4 +1,4 @@
-//! Runs the code of the migration guide against real servers.
+//! Runs the code of the recipe for moving from another lock against real servers.
 #![allow(unreachable_pub, reason = "the guide shows some of these modules verbatim")]
 
 mod both_locks;

@@ -1,4 +1,4 @@
-//! Runs the migration guide's three releases against each other. `benches/peers` uses this for rslock.
+//! Runs the three releases of a move from another lock against each other. `benches/peers` uses this for rslock.
 
 use std::pin::Pin;
 

@@ -1,4 +1,4 @@
-//! Runs the migration guide's releases with rslock. It is here because only this workspace depends on rslock.
+//! Runs the releases of a move from rslock. It is here because only this workspace depends on rslock.
 #![cfg(feature = "libraries")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

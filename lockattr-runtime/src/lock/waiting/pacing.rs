@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use crate::store::contract::waitlist::{EVICTION_GRACE_PERIOD, KeyState, MAX_POLL_INTERVAL, Standing};
+use crate::store::contract::waitlist::{EVICTION_DELAY, KeyState, MAX_POLL_INTERVAL, Standing};
 use crate::time::Moment;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
@@ -102,8 +102,8 @@ impl Pacing {
     pub(super) fn try_reserve_probe(&mut self, key: &str, now: Moment) -> Option<usize> {
         let (released, class) = self.get(key)?.last_release?;
         let next = &mut self.next_probe[class];
-        (now < released + EVICTION_GRACE_PERIOD && *next <= now).then(|| {
-            *next = now + EVICTION_GRACE_PERIOD;
+        (now < released + EVICTION_DELAY && *next <= now).then(|| {
+            *next = now + EVICTION_DELAY;
             class
         })
     }
@@ -111,7 +111,7 @@ impl Pacing {
     /// Schedules the next probe of `class` after a multiple of the round trip of the probe that was sent at `sent`.
     pub(super) fn schedule_next_probe(&mut self, class: usize, sent: Moment, now: Moment) {
         self.next_probe[class] =
-            sent + (now.since(sent) * PROBE_SPACING_IN_ROUND_TRIPS).clamp(MS * 10, EVICTION_GRACE_PERIOD);
+            sent + (now.since(sent) * PROBE_SPACING_IN_ROUND_TRIPS).clamp(MS * 10, EVICTION_DELAY);
     }
 
     fn get(&self, key: &str) -> Option<&KeyHistory> {
