@@ -59,7 +59,8 @@ struct Options {
 
 impl Options {
     fn directory(&self, default: &str) -> PathBuf {
-        let measurements = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/measurements"));
+        let measurements =
+            Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/measurements"));
         self.results.clone().unwrap_or_else(|| measurements.join(default))
     }
 
