@@ -6,6 +6,7 @@ use tokio::time::{Instant, sleep};
 use super::log::Log;
 use super::*;
 use crate::LockBuilder;
+use crate::error::Locked;
 
 /// Runs `children` under the lock of `outer`, and returns how many seconds that took.
 async fn seconds_for(outer: LockBuilder, children: impl AsyncFnOnce(crate::Held)) -> u64 {
@@ -41,7 +42,8 @@ async fn a_sibling_is_busy_after_its_wait() {
     let log = Log::default();
     let _default = tracing::subscriber::set_default(log.clone());
     let (locker, _) = locker();
-    let request = locker.lock("k").reentrant(true);
+    // Other tests may have used up the warnings of calls without a template.
+    let request = LockBuilder::new(locker, vec![Locked::new("sibling:{id}", "k")]).reentrant(true);
     for wait in [Duration::ZERO, SECOND / 2] {
         let children = async |_| {
             let ((), second) =
