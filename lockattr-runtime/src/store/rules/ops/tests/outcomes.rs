@@ -104,3 +104,19 @@ fn a_run_names_its_holder_and_its_pause() {
     let run = record.last_run(at(1)).unwrap();
     assert_eq!((run.holder, run.paused_until), (Some(record.holder), Some(UNIX_EPOCH + at(2).wall)));
 }
+
+#[test]
+fn a_cancelled_run_that_was_never_released_does_not_read_as_a_crash() {
+    for (owner, expected) in owners().into_iter().zip([Unknown, Failed, Failed]) {
+        let (mut record, run) = started(owner);
+        apply(&mut record, Release(&run.clone_settling_for(SECOND), None), at(0));
+        assert_eq!(outcome(&record, at(2)), expected);
+    }
+}
+
+#[test]
+fn a_run_reports_the_end_of_its_window_and_its_own_success() {
+    let mut run = released(Owner::random().into_reporting(), true).last_run(at(1)).unwrap();
+    run.read_history();
+    assert_eq!((run.window_end, run.last_success), (at(40).wall, Some(UNIX_EPOCH + at(0).wall)));
+}
