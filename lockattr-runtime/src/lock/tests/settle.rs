@@ -4,6 +4,7 @@ use std::future::pending;
 
 use tokio::time::{Instant, sleep};
 
+use super::log::Log;
 use super::*;
 use crate::lease::RunOutcome;
 use crate::store::{Fault, Verb};
@@ -323,4 +324,37 @@ async fn a_call_whose_body_never_ran_is_no_usual_hold() {
     blocker.release().await.expect("it was ours");
     cancel_after(MILLI, hang(request)).await;
     assert_settles(&locker, "z", SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn attempts_to_shorten_the_lease_back_off_and_end_when_the_release_is_due() {
+    let (locker, store) = faulty_locker();
+    store.faults().always(Verb::Release, Fault::Refuse);
+    cancel_after(SECOND, hang(locker.lock("k"))).await;
+
+    sleep(2_990 * MILLI).await;
+    let attempts = store.faults().calls(Verb::Release);
+    assert!((5..30).contains(&attempts), "{attempts}");
+
+    sleep(SECOND).await;
+    store.faults().heal();
+    sleep(10 * SECOND).await;
+    assert!(!is_key_held(&locker, "k").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_ends_before_its_release_is_a_loss_only_if_it_was_not_shortened() {
+    for is_shortened in [true, false] {
+        let log = Log::default();
+        let _default = tracing::subscriber::set_default(log.clone());
+        let (locker, _) = if is_shortened { faulty_locker() } else { locker_without(Feature::Settle) };
+        cancel_after(SECOND, hang(locker.lock("k"))).await;
+
+        sleep(SECOND).await;
+        let record = locker.inspect("k").await.expect("the store responds").expect("it settles");
+        locker.force_release("k", record.token).await.expect("the store responds");
+        sleep(5 * SECOND).await;
+
+        assert_eq!(log.text().contains("lock lost"), !is_shortened, "{}", log.text());
+    }
 }

@@ -86,3 +86,66 @@ impl Group {
         self.barred_until = self.barred_until + Duration::from_nanos(1);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lease::{Holder, Lease, Owner};
+
+    const LENGTH: Duration = Duration::from_secs(3200);
+    const PERMITS: Mode = Mode::Permits(NonZeroU32::MAX);
+
+    fn at(seconds: u64) -> Moment {
+        Moment::default() + Duration::from_secs(seconds)
+    }
+
+    fn hold(granted: u64) -> Member {
+        Member {
+            owner: None,
+            token: granted * 1_000_000,
+            expires: at(granted) + LENGTH,
+            ttl: LENGTH,
+            granted: at(granted),
+            holder: Arc::new(Holder::new("host", 7, "api")),
+            bucket: None,
+        }
+    }
+
+    /// A group with 65 holds that fit into one bucket.
+    fn crowded(mode: Mode) -> Group {
+        let lease = Lease { mode, ..Lease::new("k", Owner::random(), LENGTH) };
+        Group { members: vec![hold(100); 65], ..Group::new(&lease) }
+    }
+
+    #[test]
+    fn a_bucket_spans_a_thirty_second_of_the_hold_on_both_clocks() {
+        assert_eq!(Member { token: 350_000_000, ..hold(250) }.bucket_key(), [3_200_000, 2, 3]);
+    }
+
+    #[test]
+    fn a_merge_makes_buckets_of_live_holds_only() {
+        let held = Member { owner: Some(Owner::random()), ..hold(100) };
+        let mut group = crowded(PERMITS);
+        group.members.extend([held.clone(), hold(0), hold(200)]);
+
+        group.merge_holds_if_many(at(0) + LENGTH);
+
+        let (kept, buckets) = group.members.split_at(2);
+        assert_eq!(kept, [held, hold(0)]);
+        assert!(buckets.iter().map(|member| member.bucket).eq([65, 1].map(NonZeroU32::new)));
+        assert!(buckets.iter().all(|member| *member.holder == Holder::default()));
+    }
+
+    #[test]
+    fn readers_and_a_few_new_holds_are_not_merged() {
+        let mut merged = crowded(PERMITS);
+        merged.merge_holds_if_many(at(100));
+        merged.members.extend(vec![hold(100); MAX_SINGLE_HOLDS]);
+
+        for mut group in [crowded(Mode::Shared), merged] {
+            let before = group.clone();
+            group.merge_holds_if_many(at(100));
+            assert_eq!(group, before);
+        }
+    }
+}

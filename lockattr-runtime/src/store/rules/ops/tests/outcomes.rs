@@ -120,3 +120,12 @@ fn a_run_reports_the_end_of_its_window_and_its_own_success() {
     run.read_history();
     assert_eq!((run.window_end, run.last_success), (at(40).wall, Some(UNIX_EPOCH + at(0).wall)));
 }
+
+#[test]
+fn an_extra_run_records_its_success_although_its_token_is_ahead_of_the_clock() {
+    let mut record = released(Owner::random().into_reporting(), false);
+    let extra = Lease { owner: Owner::random().into_reporting(), ..lease() };
+    expect_grant(&mut record, &extra, at(0));
+    apply(&mut record, Release(&Lease { is_success: true, ..extra }, None), at(1));
+    assert_eq!(outcome(&record, at(1)), Succeeded);
+}

@@ -1,6 +1,7 @@
 //! Whether a rejected request is told that its work is done.
 
 use super::*;
+use crate::lease::Holder;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -93,4 +94,28 @@ fn a_semaphores_work_is_done_only_if_every_permit_is_in_a_minimum_hold() {
     assert!(!is_done(&mut record, &permit(), at(1)), "the other permit is held");
     apply(&mut record, Release(&second, Some(MINUTE)), at(2));
     assert!(is_done(&mut record, &permit(), at(2)));
+}
+
+#[test]
+fn a_plain_call_does_not_use_the_window_after_a_run() {
+    let mut record = RecordData::default();
+    for (call, seconds) in [(job(false), 0), (lease(), 41)] {
+        expect_grant(&mut record, &call, at(seconds));
+        apply(&mut record, Release(&call, None), at(seconds));
+    }
+    expect_grant(&mut record, &job(false), at(42));
+}
+
+#[test]
+fn an_extra_run_that_fails_does_not_undo_the_success_in_its_window() {
+    let mut record = RecordData::default();
+    let holder = Holder::new("host", 7, format!("job [lockattr: last success {}]", at(0).wall.as_secs()));
+    let extra = Lease { owner: Owner::random().into_reporting(), holder: Arc::new(holder), ..lease() };
+    for (run, is_success, seconds) in [(job(true), true, 0), (extra, false, 1)] {
+        expect_grant(&mut record, &run, at(seconds));
+        apply(&mut record, Release(&Lease { is_success, ..run }, None), at(seconds));
+    }
+
+    let run = apply(&mut record, Acquire(&job(true)), at(2)).hints().blocking_run.unwrap();
+    assert!(run.is_done && run.has_failed, "{run:?}");
 }
