@@ -358,3 +358,10 @@ async fn a_lease_that_ends_before_its_release_is_a_loss_only_if_it_was_not_short
         assert_eq!(log.text().contains("lock lost"), !is_shortened, "{}", log.text());
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_short_minimum_hold_does_not_end_the_settling() {
+    let (locker, _) = locker();
+    cancel_after(SECOND, hang(locker.lock("k").min_hold(2 * SECOND))).await;
+    assert_settles(&locker, "k", 3 * SECOND).await;
+}

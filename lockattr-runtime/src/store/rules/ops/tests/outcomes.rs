@@ -129,3 +129,11 @@ fn an_extra_run_records_its_success_although_its_token_is_ahead_of_the_clock() {
     apply(&mut record, Release(&Lease { is_success: true, ..extra }, None), at(1));
     assert_eq!(outcome(&record, at(1)), Succeeded);
 }
+
+#[test]
+fn a_cancelled_call_whose_token_is_one_ahead_does_not_read_as_force_released() {
+    let (mut record, call) = (released(Owner::random(), true), lease());
+    expect_grant(&mut record, &call, at(0));
+    apply(&mut record, Release(&call.clone_settling_for(SECOND), None), at(0));
+    assert_eq!(outcome(&record, at(2)), Unknown);
+}
