@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::fixture::{Bench, assert_busy, eventually, is_held, must_acquire, resend, retry, rival};
 use crate::lease::{Acquired, Lease, Mode};
-use crate::store::{Feature, Store, StoreExt as _};
+use crate::store::{Feature, Store, StoreError, StoreExt as _};
 
 pub(super) async fn a_free_key_is_granted<S: Store>(bench: &Bench<S>) {
     let lease = bench.lease("free");
@@ -66,7 +66,10 @@ pub(super) async fn of_many_first_requests_one_is_granted<S: Store>(bench: &Benc
         let mut requests = JoinSet::new();
         for _ in 0..8 {
             let (store, lease) = (bench.new_handle().await, rival(&lease));
-            requests.spawn(async move { retry(|| store.acquire_one(&lease)).await });
+            // A conflict may be an error, but never a grant.
+            requests.spawn(
+                async move { retry(20, StoreError::is_retryable, || store.acquire_one(&lease)).await },
+            );
         }
         let responses = requests.join_all().await;
         let grants = responses.iter().filter(|response| matches!(response, Acquired::Granted { .. })).count();

@@ -200,39 +200,31 @@ pub(super) async fn acquire_with_retries<S: Store>(store: &S, like: &Lease) -> (
 /// record, the store cannot tell whether that write was applied. So every request that races with a write needs this, or
 /// [`retry`].
 pub(super) async fn resend<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
-    const MAX_ATTEMPTS: u32 = 3;
+    retry(3, StoreError::is_unknown, request).await
+}
 
+/// For [`retry`], where so many owners write one record that a store may often give up on it.
+pub(super) const ATTEMPTS_IN_A_CROWD: u32 = 1_000;
+
+/// Repeats a request after an expected error. Any other error fails the case.
+pub(super) async fn retry<T, F: Future<Output = Result<T, StoreError>>>(
+    max_attempts: u32,
+    is_expected: fn(&StoreError) -> bool,
+    request: impl Fn() -> F,
+) -> T {
     let mut attempts = 1;
     loop {
         match request().await {
             Ok(response) => return response,
             Err(error) => {
                 assert!(
-                    error.is_unknown() && attempts < MAX_ATTEMPTS,
+                    is_expected(&error) && attempts < max_attempts,
                     "attempt {attempts} failed: {error:?}"
                 );
             }
         }
         attempts += 1;
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Repeats a request after a transient error, where so many owners write one record that a store may give up on it.
-pub(super) async fn retry<T, F: Future<Output = Result<T, StoreError>>>(request: impl Fn() -> F) -> T {
-    let started = tokio::time::Instant::now();
-    loop {
-        match request().await {
-            Ok(response) => return response,
-            Err(error) => {
-                let waited = started.elapsed();
-                assert!(
-                    error.is_retryable() && waited < WAIT_TIMEOUT * 2,
-                    "failed after {waited:?}: {error:?}"
-                );
-            }
-        }
-        tokio::time::sleep(POLL_INTERVAL / 10).await;
     }
 }
 
@@ -292,15 +284,5 @@ mod tests {
     #[should_panic(expected = "attempt 1 failed")]
     async fn a_rejected_release_fails_at_once() {
         release_despite(1, Fault::Refuse).await;
-    }
-
-    #[tokio::test(start_paused = true)]
-    #[should_panic(expected = "failed after 60")]
-    async fn a_store_that_always_fails_does_not_hang_a_case() {
-        let store = FaultStore::new(MemoryStore::new());
-        let lease = Lease::new("k", Owner::random(), Duration::from_secs(600));
-        store.faults().always(Verb::Acquire, Fault::Refuse);
-
-        retry(|| store.acquire_one(&lease)).await;
     }
 }

@@ -6,9 +6,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::{contend, reader};
-use crate::conformance::fixture::{Bench, assert_busy, must_acquire, retry, rival, state, take_over};
+use crate::conformance::fixture::{
+    ATTEMPTS_IN_A_CROWD, Bench, assert_busy, must_acquire, retry, rival, state, take_over,
+};
 use crate::lease::{Acquired, Lease, Mode, RecordState, Released, Renewed};
-use crate::store::{Store, StoreExt as _};
+use crate::store::{Store, StoreError, StoreExt as _};
 use crate::time::Moment;
 
 fn permits(lease: &Lease, count: u32) -> Lease {
@@ -69,16 +71,18 @@ pub(in crate::conformance) async fn a_minimum_hold_keeps_a_place<S: Store>(bench
 pub(in crate::conformance) async fn a_large_rate_limit_admits_exactly_its_count<S: Store>(bench: &Bench<S>) {
     const COUNT: u32 = 110;
     let first = permits(&bench.lease("k"), COUNT);
+    let is_race = |error: &StoreError| error.has_lost_races() || error.is_unknown();
     let call_until_full = async || {
         let (store, mut admitted) = (bench.new_handle().await, 0);
         loop {
             let lease = rival(&first);
-            match retry(|| store.acquire_one(&lease)).await {
+            match retry(ATTEMPTS_IN_A_CROWD, is_race, || store.acquire_one(&lease)).await {
                 Acquired::Granted { .. } => admitted += 1,
                 Acquired::Taken { .. } => return admitted,
                 other => panic!("{other:?}"),
             }
-            retry(|| store.release_one(&lease, Some(Duration::from_hours(1)))).await;
+            retry(ATTEMPTS_IN_A_CROWD, is_race, || store.release_one(&lease, Some(Duration::from_hours(1))))
+                .await;
             assert!(admitted <= COUNT);
         }
     };
