@@ -10,6 +10,7 @@ use lockattr::{FencingToken, Locker};
 use lockattr_runtime::store::StoreExt as _;
 
 use super::server::Server;
+use crate::servers::number_after;
 use crate::stores::common::{TTL, error_cause, lease, must_acquire};
 
 const WEEK_MS: i64 = 7 * 24 * 60 * 60 * 1000;
@@ -319,8 +320,7 @@ async fn a_repeated_acquisition_rewrites_the_record() {
     let store = server.store().await;
     let changes = || {
         let info: String = server.query(&["INFO", "persistence"]);
-        let changes = info.lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
-        changes.and_then(|changes| changes.parse::<u64>().ok()).expect("the server counts changes")
+        number_after(&info, "rdb_changes_since_last_save:").unwrap()
     };
     let lease = lease("k");
     let token = must_acquire(&store, &lease).await;

@@ -17,7 +17,7 @@ use super::common::{self, permanent_error};
 use super::marker_stores;
 use crate::children::ChildProcess;
 use crate::servers::zookeeper::{ZooKeeper, describe};
-use crate::servers::{Program, Server};
+use crate::servers::{Program, Server, number_after};
 
 const TTL: Duration = Duration::from_secs(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -205,7 +205,7 @@ async fn a_holder_whose_marker_is_removed_loses_the_key() {
 /// How many requests the server has received.
 fn requests_received(server: &Server) -> usize {
     let response = describe(server.endpoint.address()).unwrap();
-    response.lines().find_map(|line| line.strip_prefix("Received: ")).unwrap().parse().unwrap()
+    number_after(&response, "Received: ").unwrap().try_into().unwrap()
 }
 
 #[tokio::test]
