@@ -26,8 +26,10 @@ pub(crate) fn run(store: &str, server: &Server, old: &Path, new: &Path) -> Resul
     for shape in SHAPES {
         for wait in WAITS_IN_MS {
             let scenario = format!("arrive:{shape}:{wait}");
-            for (name, worker) in [("old", old), ("new", new)] {
-                let key = format!("{scenario}:{name}");
+            // A result depends on what ran before it, so each version goes first once.
+            let turns = [("old", old), ("new", new), ("new", new), ("old", old)];
+            for (turn, (name, worker)) in turns.into_iter().enumerate() {
+                let key = format!("{scenario}:{turn}");
                 let reset = || REQUESTS.store(0, Ordering::Relaxed);
                 let calls = run_workers(&[worker; PROCESSES], [&url, &key, &scenario], DURATION, reset)?;
                 println!("{store:<9} {name:<6} {shape:<10} wait {wait:>3} ms: {}", summarize(&calls)?);

@@ -7,8 +7,9 @@ use crate::PROCESSES;
 use crate::race::race_exclusive;
 use crate::servers::Failure;
 
-/// The mixtures alternate, so that other load on the machine affects all of them.
-const ROUNDS: usize = 5;
+/// The mixtures alternate, so that other load on the machine affects all of them. A result also depends on what
+/// ran before it, so every second round has the reverse order.
+const ROUNDS: usize = 6;
 const ROUND_DURATION: Duration = Duration::from_millis(1500);
 /// Each mixture's name and number of old processes.
 const MIXTURES: [(&str, usize); 3] = [("old", PROCESSES), ("mixed", PROCESSES / 2), ("new", 0)];
@@ -16,7 +17,11 @@ const MIXTURES: [(&str, usize); 3] = [("old", PROCESSES), ("mixed", PROCESSES / 
 pub(crate) fn run(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), Failure> {
     let mut samples: [(Vec<f64>, Vec<f64>); 3] = Default::default();
     for round in 0..ROUNDS {
-        for ((name, olds), (rates, waits)) in MIXTURES.into_iter().zip(&mut samples) {
+        let mut turns: Vec<_> = MIXTURES.into_iter().zip(&mut samples).collect();
+        if round % 2 == 1 {
+            turns.reverse();
+        }
+        for ((name, olds), (rates, waits)) in turns {
             let workers: Vec<&Path> = (0..PROCESSES).map(|n| if n < olds { old } else { new }).collect();
             let holds = race_exclusive(&workers, url, &format!("{name}:{round}"), ROUND_DURATION)?;
             let longest = holds.iter().map(|hold| hold.entered - hold.asked).max().unwrap_or_default();
@@ -36,5 +41,5 @@ pub(crate) fn run(store: &str, url: &str, old: &Path, new: &Path) -> Result<(), 
 
 fn median(mut samples: Vec<f64>) -> f64 {
     samples.sort_by(f64::total_cmp);
-    samples[samples.len() / 2]
+    samples[(samples.len() - 1) / 2].midpoint(samples[samples.len() / 2])
 }

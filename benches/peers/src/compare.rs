@@ -36,7 +36,7 @@ impl Comparison<'_> {
             .filter(|library| workload.crews.iter().all(|crew| crew.tasks <= library.max_tasks));
         let mut all: Vec<(&Library, Progress)> =
             libraries.map(|library| (library, Ok(Default::default()))).collect();
-        for _ in 0..workload.rounds {
+        for round in 0..workload.rounds {
             if workload.together {
                 join_all(
                     all.iter_mut()
@@ -44,7 +44,12 @@ impl Comparison<'_> {
                 )
                 .await;
             } else {
-                for (library, progress) in &mut all {
+                // A result depends on what ran before it.
+                let mut turns: Vec<_> = all.iter_mut().collect();
+                if round % 2 == 1 {
+                    turns.reverse();
+                }
+                for (library, progress) in turns {
                     self.add_round(library, workload, None, progress).await;
                 }
             }
