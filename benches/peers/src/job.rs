@@ -41,6 +41,8 @@ pub struct Job {
     pub until: u64,
     /// How long a section takes, in microseconds.
     pub section: u64,
+    /// Whether a section takes a random time, of which `section` is the mean. Rust workers only.
+    pub random_sections: bool,
     /// The minimum and maximum pause after each section.
     pub away: [u64; 2],
     /// How much later each task starts than the one before, in microseconds. Rust workers only.

@@ -101,6 +101,7 @@ impl Workers {
                 from: after(from, crew.from + late),
                 until,
                 section: micros(crew.section),
+                random_sections: workload.has_random_sections(),
                 away: crew.away.map(micros),
                 stagger: micros(crew.stagger),
                 wait: workload.wait,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lockattr_peers::job::READERS;
 use rustix::process::Signal;
 
 use crate::measure::Measure;
@@ -41,7 +42,7 @@ pub(crate) struct Workload {
     /// The first measure is the one to compare libraries by.
     pub(crate) measures: &'static [Measure],
     pub(crate) crews: &'static [Crew],
-    /// How many tasks may hold a key at once. Readers have [`READERS`](lockattr_peers::job::READERS).
+    /// How many tasks may hold a key at once. Readers have [`READERS`].
     pub(crate) holders: u32,
     pub(crate) expiry: Duration,
     pub(crate) lasts: Duration,
@@ -69,6 +70,12 @@ impl Workload {
     /// Whether no task waits for a lock.
     pub(crate) fn is_alone(&self) -> bool {
         matches!(self.crews, [Crew { processes: 1, own_keys: true, .. }])
+    }
+
+    /// Whether each section takes a random time. Readers never wait for each other, so with equal sections they would
+    /// stay in step, and share more requests than a service's readers do.
+    pub(crate) fn has_random_sections(&self) -> bool {
+        self.holders == READERS
     }
 
     /// Whether a holder continues after its lock has expired, so that two may be inside at once.

@@ -86,7 +86,7 @@ const BACKLOG: Case = Case {
 const SHARED: Case = Case {
     workload: Workload {
         name: "readers",
-        title: "One key, 32 readers, 50 ms of work",
+        title: "One key, 32 readers, 0 to 100 ms of work",
         text: "Each reader is a process.",
         measures: &[Measure::Rate, Measure::Busy, Measure::LongestWait],
         crews: &[Crew { processes: 32, section: ms(50), ..CREW }],
@@ -168,7 +168,7 @@ pub(super) const ALL: [Case; 22] = [
     Case {
         workload: Workload {
             name: "readers-4x16",
-            title: "One key, 4 × 16 readers, 50 ms of work",
+            title: "One key, 4 × 16 readers, 0 to 100 ms of work",
             text: "Four processes of sixteen tasks.",
             crews: &[SERVICE],
             ..SHARED.workload
@@ -179,7 +179,7 @@ pub(super) const ALL: [Case; 22] = [
     Case {
         workload: Workload {
             name: "readers-8x4",
-            title: "One key, 8 × 4 readers, 50 ms of work",
+            title: "One key, 8 × 4 readers, 0 to 100 ms of work",
             text: "Eight processes of four tasks.",
             crews: &[Crew { processes: 8, tasks: 4, ..SERVICE }],
             ..SHARED.workload
@@ -201,7 +201,7 @@ pub(super) const ALL: [Case; 22] = [
     Case {
         workload: Workload {
             name: "readers-10ms",
-            title: "32 readers in one process, 50 ms of work",
+            title: "32 readers in one process, 0 to 100 ms of work",
             text: "Advisory locks use 32 connections, and lockattr four.",
             crews: &[Crew { tasks: 32, section: ms(50), ..CREW }],
             ..SHARED.workload

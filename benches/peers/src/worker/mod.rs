@@ -179,8 +179,9 @@ async fn take_part<C: Contender>(contender: C, job: Arc<Job>, number: u64) -> Re
                 continue;
             };
             section.entered = now();
-            if job.section > 0 {
-                sleep(Duration::from_micros(job.section)).await;
+            let work = if job.random_sections { fastrand::u64(0..=2 * job.section) } else { job.section };
+            if work > 0 {
+                sleep(Duration::from_micros(work)).await;
             }
             section.left = now();
             section.told = contender.unlock(held).await.is_err().into();
