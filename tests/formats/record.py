@@ -33,6 +33,11 @@ RELEASES = {
     "0.1.14": ("c842f947", "sqlite redis", "outcomes"),
     "0.1.15": ("5c803625", "dynamodb nats sqlite", "locks tickets reruns one-off pause outcomes"),
     "0.2.0": ("5c40c445", "redis postgres mysql", "locks marker"),
+    "0.3.0": (
+        "9c3ae5a2",
+        "sqlite redis postgres mysql mongodb etcd zookeeper kubernetes s3 nats dynamodb",
+        "locks tickets reruns one-off pause outcomes counts notes",
+    ),
 }
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -80,7 +85,8 @@ def build_writer(target, commit, stores, groups):
     # Cargo tells packages apart by name and version, and the manifests of the first two releases both say 0.1.0.
     manifest = sources / "Cargo.toml"
     manifest.write_text(re.sub(r'"(=?)0\.1\.0"', rf'"\g<1>0.0.1-{commit}"', manifest.read_text()))
-    dependency = f'lockattr = {{ path = "..", features = {json.dumps(stores)} }}'
+    features = [*stores, "cron"] if "notes" in groups else stores
+    dependency = f'lockattr = {{ path = "..", features = {json.dumps(features)} }}'
     return build(target, sources / "writer", "writer", dependency, groups)
 
 

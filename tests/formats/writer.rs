@@ -79,6 +79,43 @@ async fn runs(locker: &Locker, name: &str, option: fn(LockBuilder, bool) -> Lock
     Ok(())
 }
 
+/// Leaves a rate limit with one free permit. It has so many minimum holds that most are stored as counts.
+async fn counts(locker: &Locker) -> Outcome {
+    for _ in 0..99 {
+        lock(locker, "counted").permits(100).min_hold(EXPIRES).acquire().await?.release().await?;
+    }
+    Ok(())
+}
+
+/// Leaves failed runs with each note of a job's history. The last is cancelled, and its key settles until after the exit.
+#[cfg(feature = "notes")]
+async fn notes(locker: &Locker) -> Outcome {
+    use lockattr::lease::{LastRun, RunOutcome};
+
+    let time = std::time::UNIX_EPOCH + Duration::from_secs(1_799_375_400);
+    let job = |key, outcome, last_success| {
+        let mut previous = LastRun::new(time, Duration::ZERO, outcome);
+        previous.records_outcome = true;
+        previous.last_success = last_success;
+        lock(locker, key).once_per(YEAR).record_outcome(true).after_run(Some(&previous))
+    };
+    job("after-success", RunOutcome::Succeeded, Some(time)).acquire().await?.release().await?;
+    job("after-failure", RunOutcome::Failed, Some(time)).acquire().await?.release().await?;
+    job("never-succeeded", RunOutcome::Failed, None).acquire().await?.release().await?;
+
+    let started = tokio::sync::Notify::new();
+    let run = job("cancelled", RunOutcome::Succeeded, Some(time)).run(async |_| {
+        started.notify_one();
+        std::future::pending::<()>().await;
+    });
+    tokio::select! {
+        result = run => result?,
+        () = started.notified() => {}
+    }
+    locker.flush().await;
+    Ok(())
+}
+
 #[cfg(feature = "one-off")]
 #[lockattr::distributed_lock(key = "one-off:{id}", locker = locker)]
 async fn use_once(locker: &Locker, id: u32) -> Result<(), lockattr::LockError> {
@@ -116,6 +153,9 @@ async fn main() -> Outcome {
             }
             #[cfg(feature = "outcomes")]
             "outcomes" => runs(&locker, "job", LockBuilder::record_outcome).await?,
+            "counts" => counts(&locker).await?,
+            #[cfg(feature = "notes")]
+            "notes" => notes(&locker).await?,
             other => return Err(format!("unknown group `{other}`").into()),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Whether a window is still the current one depends on the date, so no call here asks for a used window.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use lockattr::lease::{Mode, Record, RecordState, RunOutcome};
 use lockattr::store::custom::Store;
@@ -50,6 +50,12 @@ fn keys_of(group: &str) -> Vec<(String, State)> {
         "one-off" => &[("one-off:1", Free)],
         "pause" => &[("paused", Paused)],
         "outcomes" => &[("job-succeeded", Ran(Succeeded)), ("job-failed", Ran(Failed))],
+        "counts" => &[("counted", Kept)],
+        "notes" => &[
+            ("after-success", Ran(Failed)),
+            ("after-failure", Ran(Failed)),
+            ("never-succeeded", Ran(Failed)),
+        ],
         other => panic!("unknown group `{other}`"),
     };
     keys.iter().map(|&(key, state)| (key.to_owned(), state)).collect()
@@ -82,6 +88,20 @@ async fn inspect(locker: &Locker, key: &str, expected: State) -> Record {
     record
 }
 
+/// Checks what the notes in a label say about the last run, and that only the note of a cancellation is shown.
+fn assert_notes(record: &Record) {
+    let time = Some(UNIX_EPOCH + Duration::from_secs(1_799_375_400));
+    let expected = match &*record.key {
+        "after-success" => (time, false, "after-success"),
+        "after-failure" => (time, true, "after-failure"),
+        "never-succeeded" => (None, true, "never-succeeded"),
+        "cancelled" => (time, false, "cancelled [lockattr: cancelled]"),
+        _ => return,
+    };
+    let run = record.last_run.as_ref().unwrap();
+    assert_eq!((run.last_success, run.follows_failure, &*run.holder.as_ref().unwrap().label), expected);
+}
+
 async fn assert_busy(request: LockBuilder, key: &str) {
     let result = request.wait(Duration::ZERO).acquire().await;
     assert!(matches!(result, Err(LockError::Busy { .. })), "{key}: {result:?}");
@@ -100,9 +120,16 @@ pub(super) async fn check(store: impl Store + Clone, name: &str, groups: &str, t
     // Before any grant, which may start a collection of the old records.
     for (key, state) in groups.split_whitespace().flat_map(keys_of) {
         let record = inspect(&locker, &key, state).await;
+        assert_notes(&record);
         keys.push((key, state, record));
     }
     assert!(!keys.is_empty());
+    // A store without a clock counts the last milliseconds of settling from its first read, so this key has no fixed state.
+    if groups.contains("notes") {
+        let record = locker.inspect("cancelled").await.unwrap().unwrap();
+        assert_notes(&record);
+        assert_granted(locker.lock("cancelled"), &record).await;
+    }
     let (blocked, free): (Vec<_>, Vec<_>) = keys.iter().partition(|(_, state, _)| state.blocks());
 
     let listed = locker.list("", None, 100).await.unwrap();
@@ -136,6 +163,12 @@ pub(super) async fn check(store: impl Store + Clone, name: &str, groups: &str, t
             State::Readers(_) => assert_granted(locker.lock(key).read(true), record).await,
             State::Permits(1) => assert_granted(locker.lock(key).permits(2), record).await,
             State::Permits(_) => assert_busy(locker.lock(key).permits(2), key).await,
+            // Its minimum holds, mostly stored as counts, keep all permits but one.
+            State::Kept if key == "counted" => {
+                let last = locker.lock(key).permits(100).acquire().await.unwrap();
+                assert_busy(locker.lock(key).permits(100), key).await;
+                last.release().await.unwrap();
+            }
             _ => {}
         }
 
