@@ -74,6 +74,12 @@ pub(crate) fn run(config: &str) -> Result<(), Failure> {
         return Ok(());
     }
 
+    // Most clients end before they would prepare a write, so half of them do that at once.
+    #[cfg(feature = "testing")]
+    if config.seed.is_multiple_of(2) {
+        lockattr::store::PostgresStore::prepare_at_once();
+    }
+
     silence_injected_panics();
     let mut lockers = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -2,7 +2,7 @@
 //! when they considered their locks valid and what they wrote.
 //!
 //! ```text
-//! cargo test --all-features --test torture                 # each store and each kind of fault at least once
+//! cargo test --all-features --test torture                 # a sample on memory, SQLite, Redis and PostgreSQL
 //! cargo test --all-features --test torture -- --all yes    # the full matrix
 //! cargo test --all-features --test torture -- --job-rows yes
 //! cargo test --all-features --test torture -- --store sqlite --nemesis pause --seconds 25 --seed 7
@@ -58,11 +58,6 @@ use options::Options;
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
-    #[cfg(feature = "testing")]
-    if std::env::var_os("LOCKATTR_TEST_PREPARE_AT_ONCE").is_some() {
-        lockattr::store::PostgresStore::prepare_at_once();
-    }
-
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.as_slice() {
         [role, config] if role == "client" => client::run(config).map(|()| true),

@@ -14,7 +14,7 @@ use crate::rows::{self, Row};
 use crate::run::run;
 use crate::{stall, table};
 
-const USAGE: &str = "--all yes  --store NAME  --nemesis NAME  --shared yes|no  --batched yes|no  --job-rows yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
+const USAGE: &str = "--all yes  --store NAME,…  --nemesis NAME  --shared yes|no  --batched yes|no  --job-rows yes|no  --seconds N  --seed N  --jobs N  --keep yes  --write FILE  (each may be left out)";
 /// How many seeds are tried before a row that must violate a rule fails for not doing so.
 const MAX_SEEDS: u64 = 8;
 /// The shortest stall that can explain a timing failure: a quarter of the shortest lease.
@@ -24,6 +24,7 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 pub(crate) struct Options {
     /// Whether to run the full matrix if no other option selects rows.
     all: bool,
+    /// Names, separated by commas.
     store: Option<String>,
     nemesis: Option<Nemesis>,
     /// Whether to run rows with shared keys, or those without. `None` runs both.
@@ -90,7 +91,7 @@ impl Options {
     }
 
     fn selects(&self, row: &Row) -> bool {
-        self.store.as_ref().is_none_or(|store| *store == row.store_name())
+        self.store.as_ref().is_none_or(|names| names.split(',').any(|name| name == row.store_name()))
             && self.nemesis.is_none_or(|nemesis| nemesis == row.nemesis)
             && self.shared.is_none_or(|shared| shared == row.is_shared)
             && self.batched.is_none_or(|batched| batched == row.is_batched)

@@ -385,40 +385,27 @@ const JOB_ROWS: [(StoreKind, Nemesis, u64); 18] = [
 ];
 
 /// The rows of the default run, by their names.
-const SAMPLE: [&str; 36] = [
+const SAMPLE: [&str; 31] = [
     "memory panic", "memory no-runtime", "memory busy", "sqlite fork", "sqlite file-delete",
-    "sqlite kill, shared", "redis cancel", "redis pause", "redis server-forgets", "redis data-loss, shared",
-    "redis server-evicts", "redis calm", "postgres reply-lost, batched", "postgres clock-forward",
-    "postgres force", "mysql late", "mysql clock-back", "mongodb half-open", "mongodb clock-forward-delay",
-    "etcd kill", "etcd delay", "zookeeper reset", "sentinel server-pause", "cluster server-restart",
-    "quorum black-hole", "dynamodb reply-lost", "nats late", "nats-cluster partition",
-    "nats-cluster cluster-restart", "sqlite cancel, jobs", "redis outage, jobs", "sqlite kill-takeover",
-    "postgres async-commit-crash", "redis reply-lost, shared, batched",
-    "postgres reply-lost, shared, batched", "redis cancel, shared, batched",
+    "sqlite kill, shared", "sqlite cancel, jobs", "sqlite kill-takeover", "redis cancel", "redis pause",
+    "redis server-forgets", "redis data-loss, shared", "redis server-evicts", "redis calm", "redis late",
+    "redis half-open", "redis server-restart", "redis clock-forward-delay", "redis outage, jobs",
+    "redis reply-lost, shared, batched", "redis cancel, shared, batched", "postgres reply-lost, batched",
+    "postgres clock-forward", "postgres force", "postgres clock-back", "postgres delay", "postgres reset",
+    "postgres server-pause", "postgres black-hole", "postgres async-commit-crash",
+    "postgres reply-lost, shared, batched",
 ];
 
-/// How long `etcd kill` lasts in the default run, which every change has to wait for. That is enough for several kills.
-const SAMPLE_KILL_SECONDS: u64 = 5;
-
-/// Each store and each kind of fault at least once, and the broken stores that test the checker.
+/// Each fault that the sampled stores can have at least once, and the broken stores that test the checker.
 pub(crate) fn sample() -> Result<Vec<Row>, String> {
-    let (mut sample, rest): (Vec<Row>, Vec<Row>) =
+    let (sample, rest): (Vec<Row>, Vec<Row>) =
         all().into_iter().partition(|row| row.is_broken() || SAMPLE.contains(&row.to_string().as_str()));
-    for row in sample.iter_mut().filter(|row| row.kind == StoreKind::Etcd && row.nemesis == Nemesis::Kill) {
-        row.seconds = SAMPLE_KILL_SECONDS;
-    }
-    let is_covered = |row: &Row| {
+    let is_missing = |row: &&Row| {
         sample.iter().any(|other| other.kind == row.kind)
-            && sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
+            && !sample.iter().any(|other| other.nemesis == row.nemesis && !other.is_broken())
     };
-    // These servers need so much CPU that they would disturb the other short rows. A rolling restart needs a newer NATS
-    // server than the default run has.
-    match rest
-        .iter()
-        .filter(|row| row.nemesis != Nemesis::RollingRestart)
-        .find(|row| !matches!(row.kind, StoreKind::Kubernetes | StoreKind::S3) && !is_covered(row))
-    {
-        Some(row) => Err(format!("`SAMPLE` lacks the store or the fault of `{row}`")),
+    match rest.iter().find(is_missing) {
+        Some(row) => Err(format!("`SAMPLE` lacks the fault of `{row}`")),
         None => Ok(sample),
     }
 }
