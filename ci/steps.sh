@@ -10,9 +10,6 @@ target=$(cargo metadata --format-version 1 --no-deps --offline 2>/dev/null |
     sed -n 's/.*"target_directory":"\([^"]*\)".*/\1/p') || true
 target=${target:-${CARGO_TARGET_DIR:-$PWD/target}}
 
-# The same packages and features in each command, so that dependencies are compiled once.
-all=(--locked --workspace --all-features)
-
 # Incremental compilation takes gigabytes, and only speeds up the next build.
 if [ -n "${CI:-}" ]; then export CARGO_INCREMENTAL=0; fi
 
@@ -38,6 +35,8 @@ temporary=$(new_directory)
 chmod 1777 "$temporary"
 export TMPDIR=$temporary
 summary=()
+# If set, the last line has this instead of `passed` or `FAILED`.
+verdict=
 ignores_hangup=$(trap -p HUP)
 # Name prefixes of the steps to run. If empty, all steps run.
 only=()
@@ -48,7 +47,10 @@ has_run=false
 # The process that `meanwhile` has started.
 beside=
 
-# Prints a line `pid program` for each process whose binary is in the target directory, or whose working directory is in
+# A script that runs beside another changes this, so that it spares the other's processes.
+programs=$target
+
+# Prints a line `pid program` for each process whose binary is in `programs`, or whose working directory is in
 # the temporary one, as a server's is.
 running() {
     local process program
@@ -56,11 +58,11 @@ running() {
         for process in /proc/[0-9]*; do
             program=$(readlink "$process/exe" 2>/dev/null) || continue
             case $program:$(readlink "$process/cwd" 2>/dev/null) in
-                "$target"/* | *":$temporary"/*) echo "${process#/proc/} $program" ;;
+                "$programs"/* | *":$temporary"/*) echo "${process#/proc/} $program" ;;
             esac
         done
     else
-        ps -axo pid=,comm= | awk -v at="$target/" 'index($2, at) == 1'
+        ps -axo pid=,comm= | awk -v at="$programs/" 'index($2, at) == 1'
     fi
 }
 
@@ -89,7 +91,7 @@ finish() {
     rm -rf "$temporary"
     echo
     if [ ${#summary[@]} -gt 0 ]; then printf '%s\n' "${summary[@]}"; fi
-    printf '%6d s  in all: %s\n' "$SECONDS" "$([ "$code" = 0 ] && echo passed || echo FAILED)"
+    printf '%6d s  in all: %s\n' "$SECONDS" "${verdict:-$([ "$code" = 0 ] && echo passed || echo FAILED)}"
     exit "$code"
 }
 trap finish EXIT
@@ -194,17 +196,20 @@ nextest() {
     if [ -n "$ignores_hangup" ] && command -v setsid >/dev/null; then detached=(setsid --wait); fi
     # Most tests wait for a server or a lease. With more than this, they queue for the CPU and miss their deadlines.
     local threads=$((7 * $(getconf _NPROCESSORS_ONLN) / 2))
-    if [[ $* == *cpu-bound* ]]; then threads=num-cpus; fi
     NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads} \
         "${detached[@]}" cargo nextest run "${all[@]}" --no-tests=fail "$@"
 }
 
-# The features that the code is conditional on; `tests/it/features.rs` checks all features. Those that leave a choice to
-# the application count as their usual variant here, and `ci/consumers.sh` builds them.
-features() {
-    grep -rhoE 'feature = "[a-z0-9-]+"' src lockattr-runtime/src | cut -d '"' -f 2 |
-        sed -E 's/-(core|no-provider|system)$//' | sort -u
+# prepared_at_once REGEX: runs these tests with PostgreSQL connections that prepare their first write. Most tests end before
+# the sixteenth.
+prepared_at_once() { LOCKATTR_TEST_PREPARE_AT_ONCE=1 nextest --test it --ignore-default-filter -E "test(/$1/)"; }
+
+prepared_statements() {
+    prepared_at_once '^stores::postgres::(suite|prepared|durability|tls)::|^stores::(spoiled_requests|denials|durability)::(.*::)?postgres$'
 }
+
+# torture [OPTION…]: runs the fault tests; see tests/torture/main.rs.
+torture() { cargo test "${all[@]}" --test torture -- "$@"; }
 
 nothing_runs_on() {
     local still
@@ -217,6 +222,3 @@ nothing_runs_on() {
     printf 'still running after the tests:\n%s\n' "$still"
     return 1
 }
-
-# prepared_at_once COMMAND…: PostgreSQL's connections prepare their first write. Most tests end before the sixteenth.
-prepared_at_once() { LOCKATTR_TEST_PREPARE_AT_ONCE=1 "$@"; }

@@ -5,6 +5,13 @@ servers=${XDG_CACHE_HOME:-$HOME/.cache}/lockattr
 # Where `ci/server.sh` and `cargo install` put the tools that the machine lacks.
 PATH=$PATH:$servers/bin:$servers/cargo-nextest/bin
 
+# The same options in each command, so that everything is compiled once. Clippy lints the workspace as it is compiled.
+# A variable for that would also reach the builds that tests start.
+all=(--locked --workspace --all-features --config 'build.rustc-workspace-wrapper="clippy-driver"')
+
+# Each release of Rust changes the format, the lints and the compiler's messages.
+pinned_rust=1.100
+
 has() { command -v "$1" >/dev/null || [ -x "/usr/sbin/$1" ]; }
 # `tests/servers/mongodb.rs` looks in the same places.
 has_mongodb() { has mongod || [ -x "$servers/mongodb/bin/mongod" ]; }
@@ -88,6 +95,10 @@ conda_servers() {
     if ! has_dynoxide; then ci/dynoxide.sh; fi
 }
 
+windows_tools() {
+    if ! has wine || ! has x86_64-w64-mingw32-gcc; then install wine wine64 gcc-mingw-w64-x86-64-win32; fi
+}
+
 # executable NAME: reads Cargo's JSON messages, and prints the path of that program. It depends on Cargo's version and settings.
 executable() {
     sed -n 's|.*"name":"'"$1"'".*"executable":"\([^"]*\)".*|\1|p' | grep .
@@ -95,8 +106,7 @@ executable() {
 
 # build_test NAME [OPTION…]: builds a test of the workspace, and prints the path of its executable.
 build_test() {
-    cargo test --locked --workspace --all-features --no-run --message-format json-render-diagnostics --test "$@" |
-        executable "$1"
+    cargo test "${all[@]}" --no-run --message-format json-render-diagnostics --test "$@" | executable "$1"
 }
 
 # Puts this version of the compiler first on the path.
@@ -104,6 +114,18 @@ use_rust() {
     if [ ! -x "$servers/rust=$1/bin/rustc" ]; then ci/server.sh "rust=$1"; fi
     PATH=$servers/rust=$1/bin:$PATH
     rustc --version
+}
+
+has_pinned_rust() { [[ $(rustc --version) == "rustc $pinned_rust."* ]]; }
+use_pinned_rust() { if ! has_pinned_rust; then use_rust "$pinned_rust"; fi; }
+
+# with_newest_nats COMMAND…: names Debian's newest NATS server in `LOCKATTR_TEST_NEWEST_NATS`.
+with_newest_nats() {
+    # Not in the cache folder, where it would replace the oldest supported version.
+    XDG_CACHE_HOME=$TMPDIR ci/unpack.sh nats-server nats-server
+    export LOCKATTR_TEST_NEWEST_NATS=$TMPDIR/lockattr/nats-server/bin/nats-server
+    "$LOCKATTR_TEST_NEWEST_NATS" --version
+    "$@"
 }
 
 # Prints what `tools` and `ci/server.sh` are going to install.

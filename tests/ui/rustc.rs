@@ -1,4 +1,4 @@
-//! Wrong uses whose errors have rustc's own wording. `ci/lint.sh` runs them on the compiler that it pins.
+//! Wrong uses whose errors have rustc's own wording. `ci/full.sh` runs them on the pinned compiler.
 
 #[test]
 fn compiler_errors() {

@@ -34,10 +34,9 @@ fn assert_waits_for_restart(mut server: Server) {
 }
 
 macro_rules! waits_for {
-    ($($(#[$attribute:meta])* $name:ident, $feature:literal: $program:expr;)*) => {$(
+    ($($name:ident, $feature:literal: $program:expr;)*) => {$(
         #[cfg(feature = $feature)]
         #[test]
-        $(#[$attribute])*
         fn $name() {
             assert_waits_for_restart(Server::start($program).unwrap());
         }
@@ -47,16 +46,6 @@ macro_rules! waits_for {
 waits_for! {
     waits_for_redis, "redis": Redis::default();
     waits_for_postgres, "postgres": servers::postgres::Postgres::default().migrating();
-    #[ignore = "slow; run by ci/full.sh --all"]
-    waits_for_mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
-    #[ignore = "slow; run by ci/full.sh --all"]
-    waits_for_mongodb, "mongodb": servers::mongodb::MongoDb::default();
-    #[ignore = "slow; run by ci/full.sh --all"]
-    waits_for_etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
-    #[ignore = "slow; run by ci/full.sh --all"]
-    waits_for_kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
-    #[ignore = "slow; run by ci/full.sh --all"]
-    waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
 }
 
 #[test]
@@ -250,4 +239,16 @@ async fn wait_for_predecessor(server: &Server, store: impl Store) -> String {
     assert_eq!(exit_code(run.wait().unwrap()), 0);
     assert!(line.contains(&format!("process {}", lease.holder.pid)), "{line}");
     line
+}
+
+mod release_check {
+    use super::*;
+
+    waits_for! {
+        waits_for_mysql, "mysql": servers::mariadb::MariaDb::default().migrating();
+        waits_for_mongodb, "mongodb": servers::mongodb::MongoDb::default();
+        waits_for_etcd, "etcd": servers::etcd::Etcd::standalone().unwrap();
+        waits_for_kubernetes, "kubernetes": servers::kubernetes::Kubernetes::default();
+        waits_for_zookeeper, "zookeeper": servers::zookeeper::ZooKeeper::standalone();
+    }
 }

@@ -74,56 +74,12 @@ fn mysql_connects() {
 }
 
 #[test]
-fn mongodb_connects() {
-    assert_connects(mongodb::MongoDb::default());
-}
-
-#[cfg(feature = "zookeeper")]
-#[test]
-fn zookeeper_connects() {
-    assert_connects(crate::servers::zookeeper::ZooKeeper::standalone());
-}
-
-#[test]
-fn s3_connects() {
-    assert_connects(s3::S3::Minio);
-}
-
-#[test]
 fn one_stuck_lookup_does_not_block_later_ones() {
     let server = Server::start(redis::Redis::default()).unwrap();
     let user = user_with_resolver(&server.url());
     fs::write(user.file("stuck"), "").unwrap();
     let (code, printed) = run(&user, "-w 10", "true");
     assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
-}
-
-fn assert_holder_reconnects(program: impl Program + 'static, expires: u32) {
-    let mut server = Server::start(program).unwrap();
-    let user = user_with_resolver(&server.url());
-    std::thread::scope(|scope| {
-        let job = scope.spawn(|| {
-            run(
-                &user,
-                &format!("--expires {expires} --kill-after 1"),
-                &format!("touch slow; sleep {expires}"),
-            )
-        });
-        crate::support::eventually("the job starts", || user.file("slow").exists());
-        server.kill().and_then(|()| server.restart()).unwrap();
-        let (code, printed) = job.join().unwrap();
-        assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
-    });
-}
-
-#[test]
-fn a_holder_that_has_to_reconnect_keeps_its_lock() {
-    std::thread::scope(|scope| {
-        scope.spawn(|| assert_holder_reconnects(s3::S3::Minio, 30));
-        scope.spawn(|| assert_holder_reconnects(redis::Redis::durable(), 30));
-        scope.spawn(|| assert_holder_reconnects(postgres::Postgres::default().migrating(), 30));
-        assert_holder_reconnects(mongodb::MongoDb::default(), 60);
-    });
 }
 
 #[test]
@@ -153,5 +109,53 @@ fn connect_timeout_is_honoured() {
             printed.contains(&format!("after {seconds}s")) && started.elapsed().as_secs() >= seconds,
             "{printed}"
         );
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    #[test]
+    fn mongodb_connects() {
+        assert_connects(mongodb::MongoDb::default());
+    }
+
+    #[cfg(feature = "zookeeper")]
+    #[test]
+    fn zookeeper_connects() {
+        assert_connects(crate::servers::zookeeper::ZooKeeper::standalone());
+    }
+
+    #[test]
+    fn s3_connects() {
+        assert_connects(s3::S3::Minio);
+    }
+
+    fn assert_holder_reconnects(program: impl Program + 'static, expires: u32) {
+        let mut server = Server::start(program).unwrap();
+        let user = user_with_resolver(&server.url());
+        std::thread::scope(|scope| {
+            let job = scope.spawn(|| {
+                run(
+                    &user,
+                    &format!("--expires {expires} --kill-after 1"),
+                    &format!("touch slow; sleep {expires}"),
+                )
+            });
+            crate::support::eventually("the job starts", || user.file("slow").exists());
+            server.kill().and_then(|()| server.restart()).unwrap();
+            let (code, printed) = job.join().unwrap();
+            assert!(code == 0 && printed.contains("slow DNS"), "{code}: {printed}");
+        });
+    }
+
+    #[test]
+    fn a_holder_that_has_to_reconnect_keeps_its_lock() {
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert_holder_reconnects(s3::S3::Minio, 30));
+            scope.spawn(|| assert_holder_reconnects(redis::Redis::durable(), 30));
+            scope.spawn(|| assert_holder_reconnects(postgres::Postgres::default().migrating(), 30));
+            assert_holder_reconnects(mongodb::MongoDb::default(), 60);
+        });
     }
 }

@@ -267,25 +267,6 @@ fn an_empty_prefix_variable_is_ignored() {
 }
 
 #[test]
-fn two_shells_lose_no_update() {
-    const INCREMENTS_PER_SHELL: usize = 100;
-    let user = User::new();
-    fs::write(user.file("count"), "0").unwrap();
-    let step = "lockattr run -w forever -k count -c 'read n < count; echo $((n + 1)) > count'";
-    let race = || {
-        let mut shell = user.command("sh");
-        shell
-            .args(["-ec", &format!("for i in $(seq {INCREMENTS_PER_SHELL}); do {step}; done")])
-            .spawn()
-            .unwrap()
-    };
-    for mut shell in [race(), race()] {
-        assert!(shell.wait().unwrap().success());
-    }
-    assert_eq!(user.wait_for_number("count"), 2 * i32::try_from(INCREMENTS_PER_SHELL).unwrap());
-}
-
-#[test]
 fn min_hold_once_per_and_permits_take_effect() {
     let user = User::new();
     assert_code(user.lockattr("run -k kept --min-hold 1h -- true"), 0, "");
@@ -384,5 +365,28 @@ fn a_full_disk_is_a_store_error() {
         let output = user.command("unshare").args(["--mount", "sh", "-c", &script]).output().unwrap();
         let printed = output_text(&output);
         assert!(exit_code(output.status) == 69 && printed.contains("disk is full"), "{printed}");
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    #[test]
+    fn two_shells_lose_no_update() {
+        const INCREMENTS_PER_SHELL: usize = 100;
+        let user = User::new();
+        fs::write(user.file("count"), "0").unwrap();
+        let step = "lockattr run -w forever -k count -c 'read n < count; echo $((n + 1)) > count'";
+        let race = || {
+            let mut shell = user.command("sh");
+            shell
+                .args(["-ec", &format!("for i in $(seq {INCREMENTS_PER_SHELL}); do {step}; done")])
+                .spawn()
+                .unwrap()
+        };
+        for mut shell in [race(), race()] {
+            assert!(shell.wait().unwrap().success());
+        }
+        assert_eq!(user.wait_for_number("count"), 2 * i32::try_from(INCREMENTS_PER_SHELL).unwrap());
     }
 }

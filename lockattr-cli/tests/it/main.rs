@@ -6,7 +6,6 @@ mod certificate;
 
 mod children;
 mod connecting;
-mod distant;
 mod dns;
 mod doctor;
 mod durations;
@@ -48,5 +47,9 @@ mod tickets;
 mod tls;
 mod verify_ca;
 mod warnings;
+
+mod release_check {
+    mod distant;
+}
 
 use lockattr_servers as servers;

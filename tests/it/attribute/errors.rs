@@ -159,7 +159,7 @@ fn a_skipped_call_does_not_reach_the_handler() {
     assert_eq!(*SEEN.lock().unwrap(), [Status::Teapot, Status::Unavailable]);
 }
 
-/// `ci/lint.sh` runs Clippy on this.
+/// `ci/test.sh` runs Clippy on this.
 #[test]
 #[forbid(clippy::result_large_err)]
 fn a_large_mapped_error_trips_no_lint() {

@@ -26,7 +26,7 @@ fn no_lint_fires_because_of_the_attribute() {
 }
 
 #[test]
-#[ignore = "each release of clippy adds lints; `ci/lint.sh` runs it on the compiler that it pins"]
+#[ignore = "each release of clippy adds lints; `ci/test.sh` runs it on the pinned compiler"]
 fn no_optional_lint_fires_because_of_the_attribute() {
     for edition in ["2021", "2024"] {
         let output = TestProgram::new("quiet_lints", edition).clippy();
@@ -82,7 +82,7 @@ fn without_a_locker_a_call_fails() {
 }
 
 #[test]
-#[ignore = "it reads MIR, which is unstable; `ci/lint.sh` runs it on the compiler that it pins"]
+#[ignore = "it reads MIR, which is unstable; `ci/test.sh` runs it on the pinned compiler"]
 fn coverage_sees_the_branches_of_a_locked_body() {
     for edition in ["2021", "2024"] {
         let mut rustc = TestProgram::new("coverage", edition).command("rustc");

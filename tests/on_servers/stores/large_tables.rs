@@ -109,26 +109,31 @@ async fn sqlite() {
     assert_lists_held_keys(store).await;
 }
 
-#[tokio::test]
-async fn mongodb() {
-    let server = Server::start(MongoDb::default()).unwrap();
-    let store = MongoDbStore::connect(&server.url()).await.unwrap();
-    Locker::new(store.clone()).lock("template").run(async |_| ()).await.unwrap();
-    let database = mongodb::Client::with_uri_str(server.url()).await.unwrap().database("lockattr");
-    let name = database.list_collection_names().await.unwrap().remove(0);
-    let (count, old_one_in) = (i32::try_from(record_count()).unwrap(), i32::try_from(OLD_ONE_IN).unwrap());
-    for first in (1..=count).step_by(50_000) {
-        let time = doc! {"$cond": [{"$mod": ["$n", old_one_in]}, "$$NOW", {"$toDate": 1_i64}]};
-        let key = doc! {"$concat": ["order:", {"$toString": "$n"}, "x"]};
-        let copy = [
-            doc! {"$match": {"_id": "template"}},
-            doc! {"$set": {"n": {"$range": [first, (first + 50_000).min(count + 1)]}}},
-            doc! {"$unwind": "$n"},
-            doc! {"$set": {"_id": key, "changed_at": time}},
-            doc! {"$merge": {"into": &name, "whenMatched": "fail"}},
-        ];
-        database.collection::<Document>(&name).aggregate(copy).await.unwrap();
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn mongodb() {
+        let server = Server::start(MongoDb::default()).unwrap();
+        let store = MongoDbStore::connect(&server.url()).await.unwrap();
+        Locker::new(store.clone()).lock("template").run(async |_| ()).await.unwrap();
+        let database = mongodb::Client::with_uri_str(server.url()).await.unwrap().database("lockattr");
+        let name = database.list_collection_names().await.unwrap().remove(0);
+        let (count, old_one_in) =
+            (i32::try_from(record_count()).unwrap(), i32::try_from(OLD_ONE_IN).unwrap());
+        for first in (1..=count).step_by(50_000) {
+            let time = doc! {"$cond": [{"$mod": ["$n", old_one_in]}, "$$NOW", {"$toDate": 1_i64}]};
+            let key = doc! {"$concat": ["order:", {"$toString": "$n"}, "x"]};
+            let copy = [
+                doc! {"$match": {"_id": "template"}},
+                doc! {"$set": {"n": {"$range": [first, (first + 50_000).min(count + 1)]}}},
+                doc! {"$unwind": "$n"},
+                doc! {"$set": {"_id": key, "changed_at": time}},
+                doc! {"$merge": {"into": &name, "whenMatched": "fail"}},
+            ];
+            database.collection::<Document>(&name).aggregate(copy).await.unwrap();
+        }
+        assert_collects_old_records(&store).await;
+        assert_lists_held_keys(store).await;
     }
-    assert_collects_old_records(&store).await;
-    assert_lists_held_keys(store).await;
 }

@@ -103,20 +103,6 @@ async fn overloaded_mysql_rejects_new_locks_and_keeps_held_ones() {
 }
 
 #[tokio::test]
-async fn overloaded_mongodb_rejects_new_locks_and_keeps_held_ones() {
-    let server = super::mongodb::server::Server::start();
-    // Creates the collection.
-    must_acquire(&server.store().await, &lease("first")).await;
-    let url = format!("{}&maxPoolSize=4", server.url());
-    // On a busy machine this server completes only a few requests per second.
-    assert_overload_loses_no_held_lock(
-        &throttled_url(&url, server.0.endpoint.address(), 1 << 16, delay_per_key).await,
-        2 * EXPIRES,
-    )
-    .await;
-}
-
-#[tokio::test]
 async fn overloaded_redis_rejects_new_locks_and_keeps_held_ones() {
     let server = super::redis::server::Server::start_with_port(&[]);
     // Loads the scripts, which would otherwise take up the link for seconds.
@@ -228,5 +214,23 @@ async fn sqlite_and_a_quorum_drop_cancelled_requests() {
                 stores.into_iter().fold(QuorumOptions::new().node_timeout(TTL), QuorumOptions::store);
             only_the_release_outlives_its_caller(&quorum.open().unwrap(), 200, stall).await;
         }
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn overloaded_mongodb_rejects_new_locks_and_keeps_held_ones() {
+        let server = crate::stores::mongodb::server::Server::start();
+        // Creates the collection.
+        must_acquire(&server.store().await, &lease("first")).await;
+        let url = format!("{}&maxPoolSize=4", server.url());
+        // On a busy machine this server completes only a few requests per second.
+        assert_overload_loses_no_held_lock(
+            &throttled_url(&url, server.0.endpoint.address(), 1 << 16, delay_per_key).await,
+            2 * EXPIRES,
+        )
+        .await;
     }
 }

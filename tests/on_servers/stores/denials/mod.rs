@@ -3,17 +3,22 @@
 //! There must be no second holder, no key may outlast its lease once the permission has returned, and no job's recorded
 //! outcome may be false. A call that fails for good must name what is missing.
 
-mod dynamodb;
-mod etcd;
-mod kubernetes;
 mod ledger;
-mod mongodb;
-mod nats;
 mod redis;
-mod s3;
-mod sql;
 mod workload;
-mod zookeeper;
+
+mod release_check {
+    use super::{Effect, Logins, check};
+
+    mod dynamodb;
+    mod etcd;
+    mod kubernetes;
+    mod mongodb;
+    mod nats;
+    mod s3;
+    mod sql;
+    mod zookeeper;
+}
 
 /// A user with the documented permissions, and an administrator of the same locks.
 struct Logins {

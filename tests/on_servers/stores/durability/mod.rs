@@ -6,7 +6,7 @@
 
 mod disk;
 mod mongodb;
-mod others;
+mod release_check;
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -51,19 +51,22 @@ async fn standalone() {
     }
 }
 
-#[tokio::test]
-#[ignore = "ci/full.sh runs it"]
-async fn replica_set() {
-    for expected in [Ack::AfterSync, Ack::Early] {
-        let (disk, server) = start(MongoDb::default());
-        if expected == Ack::Early {
-            // By default, a majority implies the journal.
-            let admin = Client::with_uri_str(server.url()).await.unwrap().database("admin");
-            let response = admin.run_command(doc! {"replSetGetConfig": 1}).await.unwrap();
-            let mut config = response.get_document("config").unwrap().clone();
-            config.insert("writeConcernMajorityJournalDefault", false);
-            admin.run_command(doc! {"replSetReconfig": config, "force": true}).await.unwrap();
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn replica_set() {
+        for expected in [Ack::AfterSync, Ack::Early] {
+            let (disk, server) = start(MongoDb::default());
+            if expected == Ack::Early {
+                // By default, a majority implies the journal.
+                let admin = Client::with_uri_str(server.url()).await.unwrap().database("admin");
+                let response = admin.run_command(doc! {"replSetGetConfig": 1}).await.unwrap();
+                let mut config = response.get_document("config").unwrap().clone();
+                config.insert("writeConcernMajorityJournalDefault", false);
+                admin.run_command(doc! {"replSetReconfig": config, "force": true}).await.unwrap();
+            }
+            check(&disk, connect(&server, expected).await, expected).await;
         }
-        check(&disk, connect(&server, expected).await, expected).await;
     }
 }

@@ -1,12 +1,17 @@
 //! The conformance suite on an emulator of DynamoDB. The modules play what AWS is assumed to do beyond that. Every URL
 //! has a loopback endpoint and made-up keys.
 
-mod clocks;
-mod costs;
-mod errors;
-mod faults;
 pub(super) mod gateway;
-mod tables;
+
+mod release_check {
+    mod clocks;
+    mod costs;
+    mod errors;
+    mod faults;
+    mod tables;
+
+    use super::*;
+}
 
 use std::net::SocketAddr;
 

@@ -1,10 +1,5 @@
 //! The etcd store: the conformance suite, liveness markers, clusters, users and TLS.
 
-mod balancer;
-mod faults;
-mod proxy;
-mod tls;
-
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -93,34 +88,6 @@ async fn grants_outlive_a_crash_of_the_server() {
     let mut server = Server::start(Etcd::standalone().unwrap()).unwrap();
     let store = store(&server.url()).await;
     common::grants_outlive_a_crash(&mut server, &store, &["refused", "closed", "reset", "broken"]).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "it takes most of a minute, and ci/full.sh runs it"]
-async fn a_fail_over_under_load_admits_no_second_holder() {
-    let members = Etcd::cluster(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
-    let mut members: Vec<_> = members.collect();
-    let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
-    let url = format!("etcd://{}", hosts.join(","));
-    let move_leader = async |_: &[Server]| move_leader(&hosts).await;
-    marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 3, move_leader).await;
-}
-
-/// Makes another member the leader.
-async fn move_leader(hosts: &[String]) {
-    for host in hosts {
-        let Ok(client) = Client::connect([host], None).await else { continue };
-        let Ok(status) = client.maintenance_client().status().await else { continue };
-        let Ok(list) = client.cluster_client().member_list().await else { continue };
-        let next = list
-            .members()
-            .iter()
-            .map(lockattr::etcd_client::Member::id)
-            .find(|id| *id != status.leader())
-            .unwrap();
-        // Only the leader itself can do it.
-        client.maintenance_client().move_leader(next).await.ok();
-    }
 }
 
 /// `etcdctl make-mirror` copies keys without their leases.
@@ -295,4 +262,40 @@ async fn the_audit_warns_about_a_single_member() {
 async fn a_comment_in_the_path_is_refused() {
     let error = EtcdStore::connect("etcd://127.0.0.1:1/shop # production").await.unwrap_err();
     assert!(error.to_string().contains("`#` comment"), "{error}");
+}
+
+mod release_check {
+    mod balancer;
+    mod faults;
+    mod proxy;
+    mod tls;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_fail_over_under_load_admits_no_second_holder() {
+        let members = Etcd::cluster(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
+        let mut members: Vec<_> = members.collect();
+        let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
+        let url = format!("etcd://{}", hosts.join(","));
+        let move_leader = async |_: &[Server]| move_leader(&hosts).await;
+        marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 3, move_leader).await;
+    }
+
+    /// Makes another member the leader.
+    async fn move_leader(hosts: &[String]) {
+        for host in hosts {
+            let Ok(client) = Client::connect([host], None).await else { continue };
+            let Ok(status) = client.maintenance_client().status().await else { continue };
+            let Ok(list) = client.cluster_client().member_list().await else { continue };
+            let next = list
+                .members()
+                .iter()
+                .map(lockattr::etcd_client::Member::id)
+                .find(|id| *id != status.leader())
+                .unwrap();
+            // Only the leader itself can do it.
+            client.maintenance_client().move_leader(next).await.ok();
+        }
+    }
 }

@@ -290,7 +290,7 @@ async fn the_audit_notes_a_standby_that_commits_do_not_wait_for() {
     }
 }
 
-mod slow {
+mod release_check {
     use super::*;
 
     #[tokio::test]

@@ -286,7 +286,7 @@ async fn a_thousand_locks_are_rechecked_in_time() {
     assert!(guards.iter().all(|guard| !guard.is_held()));
 }
 
-mod slow {
+mod release_check {
     use std::net::Ipv4Addr;
 
     use tokio::net::TcpListener;

@@ -1,13 +1,17 @@
 //! The conformance suite on a real API server, under the Role from the manual.
 
-mod access;
-mod kubeconfigs;
-mod oversized;
-mod plain_http;
-mod plugins;
-mod responses;
-mod restores;
-mod throttling;
+mod release_check {
+    mod access;
+    mod kubeconfigs;
+    mod oversized;
+    mod plain_http;
+    mod plugins;
+    mod responses;
+    mod restores;
+    mod throttling;
+
+    use super::*;
+}
 
 use lockattr::Locker;
 use lockattr::store::KubernetesStore;

@@ -125,18 +125,6 @@ async fn missing_diagnostics_are_findings_and_missing_pipelines_are_fatal() {
     assert!(text.contains("pipeline updates"), "{text}");
 }
 
-#[tokio::test]
-#[ignore = "slow; ci/full.sh --all runs it"]
-async fn works_across_a_slow_link() {
-    let (server, authority, identity) = start_tls_server();
-    let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());
-    let direct = tls.replace("ca=", "tlsCAFile=").replace("cert=", "tlsCertificateKeyFile=");
-    let admin = Client::with_uri_str(format!("{}&{direct}", server.url())).await.unwrap().database("admin");
-    admin.run_command(doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["root"]}).await.unwrap();
-    let address = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
-    assert_locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
-}
-
 /// A proxy replaces the message of an injected error with one of Atlas's.
 #[tokio::test]
 async fn atlas_errors_name_their_cause() {
@@ -206,5 +194,21 @@ async fn load_shedding_is_throttling_for_connections_reads_and_writes() {
         for error in [&*source, &read, &write] {
             assert!(error.is_retryable() && error.retry_after().is_some(), "{code}: {error:?}");
         }
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn works_across_a_slow_link() {
+        let (server, authority, identity) = start_tls_server();
+        let tls = format!("ca={}&cert={}", authority.ca.display(), identity.both.display());
+        let direct = tls.replace("ca=", "tlsCAFile=").replace("cert=", "tlsCertificateKeyFile=");
+        let admin =
+            Client::with_uri_str(format!("{}&{direct}", server.url())).await.unwrap().database("admin");
+        admin.run_command(doc! {"createUser": "ann", "pwd": "hunter2", "roles": ["root"]}).await.unwrap();
+        let address = proxy::with_latency(server.endpoint.address(), ROUND_TRIP).await.unwrap();
+        assert_locks_work(&format!("mongodb://ann:hunter2@{address}/?{tls}")).await;
     }
 }

@@ -9,8 +9,13 @@ mod recovery;
 mod round_trips;
 pub(crate) mod server;
 mod step_down;
-mod topologies;
 mod write_concerns;
+
+mod release_check {
+    use super::write_concerns;
+
+    mod topologies;
+}
 
 lockattr::conformance! {
     name: suite,

@@ -13,4 +13,10 @@ macro_rules! levels_off {
     )+};
 }
 
-levels_off!(sqlite redis redis_volatile postgres mysql mongodb etcd zookeeper kubernetes s3);
+levels_off!(sqlite redis redis_volatile postgres mysql);
+
+mod release_check {
+    use super::*;
+
+    levels_off!(mongodb etcd zookeeper kubernetes s3);
+}

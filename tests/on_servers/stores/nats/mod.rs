@@ -1,17 +1,23 @@
 //! The NATS store: the conformance suite, and what is specific to it.
 
-mod buckets;
 pub(super) mod clock;
-mod crash;
-mod creation;
-mod faults;
-mod leaf;
-mod limits;
-mod logins;
-mod permissions;
-mod replicas;
-mod topologies;
-mod versions;
+
+mod release_check {
+    mod buckets;
+    mod crash;
+    mod creation;
+    mod fair;
+    mod faults;
+    mod leaf;
+    mod limits;
+    mod logins;
+    mod permissions;
+    mod replicas;
+    mod topologies;
+    mod versions;
+
+    use super::*;
+}
 
 use std::net::SocketAddr;
 
@@ -52,19 +58,19 @@ fn bucket_name(storage: &str) -> String {
 
 /// Opens a store for the conformance suite, in its own bucket on the shared server. Its user has only the permissions
 /// that the page lists, though for every bucket.
-async fn storage(name: String) -> NatsStore {
+async fn storage_with(name: String, parameters: &str) -> NatsStore {
     let permissions = documented_permissions().replace("KV_locks", "*").replace(".locks", ".*");
     let address = Server::shared("nats", || Box::new(server_for(&permissions))).unwrap().address();
     let location = format!("{address}/{}", bucket_name(&name));
     NatsStore::connect(&format!("nats://{location}?lockattr_migrate=true")).await.unwrap();
-    NatsStore::connect(&format!("nats://app:hunter2@{location}?sync_interval=always&fair=true"))
+    NatsStore::connect(&format!("nats://app:hunter2@{location}?sync_interval=always{parameters}"))
         .await
         .unwrap()
 }
 
 lockattr::conformance! {
     name: suite,
-    open: storage,
+    open: |name| storage_with(name, ""),
     supports: {
         shared: yes,
         permits: yes,
@@ -79,7 +85,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
-        waitlist: yes,
+        waitlist: "it needs `fair=true`",
         recent_runs: yes,
     }
 }

@@ -45,18 +45,6 @@ async fn a_shutdown_closes_the_connections() {
 }
 
 #[tokio::test]
-async fn two_idle_minutes_close_the_connections_except_those_of_a_holder() {
-    let other_server = Server::start(&[]);
-    let holder = Locker::new(other_server.notifying_store().await);
-    let _guard = holder.lock("k").expires(HOUR).acquire().await.unwrap();
-    let server = Server::start(&[]);
-    let locker = used_locker(&server).await;
-    assert_closed_within(&server, OTHER_CONNECTIONS, 140).await;
-    assert!(!other_server.execute(OTHER_CONNECTIONS).await.is_empty());
-    locker.lock("k").run(async |_| ()).await.unwrap();
-}
-
-#[tokio::test]
 async fn a_read_succeeds_after_the_server_has_closed_the_connections() {
     let server = Server::start(&["fsync=off"]);
     let locker = used_locker(&server).await;
@@ -103,5 +91,21 @@ async fn a_call_succeeds_after_a_pooler_has_ended_the_idle_sessions() {
         let pids: String = server.execute(&pids).await[0].get(0);
         idle_limit.send_replace(());
         assert_closed_within(&server, &format!("{OTHER_CONNECTIONS} and pid = any('{pids}')"), 15).await;
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn two_idle_minutes_close_the_connections_except_those_of_a_holder() {
+        let other_server = Server::start(&[]);
+        let holder = Locker::new(other_server.notifying_store().await);
+        let _guard = holder.lock("k").expires(HOUR).acquire().await.unwrap();
+        let server = Server::start(&[]);
+        let locker = used_locker(&server).await;
+        assert_closed_within(&server, OTHER_CONNECTIONS, 140).await;
+        assert!(!other_server.execute(OTHER_CONNECTIONS).await.is_empty());
+        locker.lock("k").run(async |_| ()).await.unwrap();
     }
 }

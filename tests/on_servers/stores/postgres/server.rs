@@ -7,7 +7,7 @@ use sqlx::{AssertSqlSafe, Connection as _, Executor as _, Row as _};
 use crate::servers::{self, Program, postgres::Postgres};
 use crate::stores::settings;
 
-/// Applies `LOCKATTR_TEST_PREPARE_AT_ONCE`, with which the scripts repeat PostgreSQL's tests.
+/// Applies `LOCKATTR_TEST_PREPARE_AT_ONCE`, with which `ci/full.sh` repeats PostgreSQL's tests.
 pub(crate) fn prepare_at_once_if_requested() {
     if std::env::var_os("LOCKATTR_TEST_PREPARE_AT_ONCE").is_some() {
         PostgresStore::prepare_at_once();

@@ -104,20 +104,23 @@ async fn certificates_are_verified_unless_the_url_opts_out() {
     }
 }
 
-#[tokio::test]
-#[ignore = "slow; ci/full.sh --all runs it"]
-async fn a_distant_sql_server_works() {
-    let authority = Authority::new();
-    let server = start(&authority).await;
-    let address = with_latency(server.0.endpoint.address(), Duration::from_millis(400)).await.unwrap();
-    let url = format!("postgresql://ann:hunter2@{address}/postgres?ca={}", authority.ca.display());
-    let locker = Locker::connect(&url).await.unwrap();
-    let hold = async |key: &'static str| {
-        let guard = locker.lock(key).expires(Duration::from_secs(10)).acquire().await.unwrap();
-        tokio::time::sleep(Duration::from_secs(11)).await;
-        assert!(guard.is_held());
-        guard.release().await.unwrap();
-    };
-    // Concurrent requests need new connections.
-    tokio::join!(hold("a"), hold("b"), hold("c"));
+mod release_check {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_distant_sql_server_works() {
+        let authority = Authority::new();
+        let server = start(&authority).await;
+        let address = with_latency(server.0.endpoint.address(), Duration::from_millis(400)).await.unwrap();
+        let url = format!("postgresql://ann:hunter2@{address}/postgres?ca={}", authority.ca.display());
+        let locker = Locker::connect(&url).await.unwrap();
+        let hold = async |key: &'static str| {
+            let guard = locker.lock(key).expires(Duration::from_secs(10)).acquire().await.unwrap();
+            tokio::time::sleep(Duration::from_secs(11)).await;
+            assert!(guard.is_held());
+            guard.release().await.unwrap();
+        };
+        // Concurrent requests need new connections.
+        tokio::join!(hold("a"), hold("b"), hold("c"));
+    }
 }

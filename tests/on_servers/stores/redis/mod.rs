@@ -45,24 +45,28 @@ lockattr::conformance! {
     }
 }
 
-lockattr::conformance! {
-    name: quorum,
-    open: server::quorum,
-    supports: {
-        shared: "exclusive leases only",
-        permits: "exclusive leases only",
-        atomic_many: "a quorum takes several keys one by one",
-        keep: yes,
-        once_per: "its nodes' windows begin and end at different times",
-        token_blocks: yes,
-        token_floor: yes,
-        watch: "waiters poll",
-        one_step: "contenders may each get a minority",
-        queue: "waiters poll",
-        any_executor: yes,
-        processes: yes,
-        fresh_clients: yes,
-        waitlist: "waiters poll",
-        recent_runs: "a quorum lists no runs",
+mod release_check {
+    use super::*;
+
+    lockattr::conformance! {
+        name: quorum,
+        open: server::quorum,
+        supports: {
+            shared: "exclusive leases only",
+            permits: "exclusive leases only",
+            atomic_many: "a quorum takes several keys one by one",
+            keep: yes,
+            once_per: "its nodes' windows begin and end at different times",
+            token_blocks: yes,
+            token_floor: yes,
+            watch: "waiters poll",
+            one_step: "contenders may each get a minority",
+            queue: "waiters poll",
+            any_executor: yes,
+            processes: yes,
+            fresh_clients: yes,
+            waitlist: "waiters poll",
+            recent_runs: "a quorum lists no runs",
+        }
     }
 }

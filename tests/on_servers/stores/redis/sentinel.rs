@@ -28,28 +28,6 @@ async fn storage(name: String) -> RedisStore {
     RedisStore::connect(&format!("{url}&db={number}&replicas=1")).await.unwrap()
 }
 
-lockattr::conformance! {
-    name: suite,
-    open: storage,
-    supports: {
-        shared: yes,
-        permits: yes,
-        atomic_many: yes,
-        keep: yes,
-        once_per: yes,
-        token_blocks: yes,
-        token_floor: yes,
-        watch: yes,
-        one_step: yes,
-        queue: "no replica could have a lock that a release hands on",
-        any_executor: yes,
-        processes: yes,
-        fresh_clients: yes,
-        waitlist: yes,
-        recent_runs: yes,
-    }
-}
-
 /// A paused primary resumes as a primary until it is reconfigured, and serves the connections that stayed open.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_cannot_grant_when_a_replica_is_required() {
@@ -195,4 +173,30 @@ async fn sentinel_misconfigurations_are_explained() {
     let sentinels = [Client::open(format!("redis://:other%3A%40@{address}")).unwrap()];
     let store = RedisOptions::new().open_sentinel(&client, "locks", sentinels);
     assert!(matches!(store.acquire_one(&lease("job")).await, Ok(Acquired::Taken { .. })));
+}
+
+mod release_check {
+    use super::*;
+
+    lockattr::conformance! {
+        name: suite,
+        open: storage,
+        supports: {
+            shared: yes,
+            permits: yes,
+            atomic_many: yes,
+            keep: yes,
+            once_per: yes,
+            token_blocks: yes,
+            token_floor: yes,
+            watch: yes,
+            one_step: yes,
+            queue: "no replica could have a lock that a release hands on",
+            any_executor: yes,
+            processes: yes,
+            fresh_clients: yes,
+            waitlist: yes,
+            recent_runs: yes,
+        }
+    }
 }

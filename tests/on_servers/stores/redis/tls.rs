@@ -226,43 +226,48 @@ async fn nodes_that_announce_an_ip_address_are_verified_by_name() {
     call_every_method(&store).await.unwrap();
 }
 
-#[tokio::test]
-#[ignore = "takes most of a minute"]
-async fn every_topology_works_at_a_round_trip_of_400_ms() {
-    let authority = Authority::new();
-    let identity = authority.issue(&["localhost"]);
-    let distant = async || {
-        let port = free_port().unwrap();
-        let proxy =
-            crate::servers::proxy::with_latency(([127, 0, 0, 1], port).into(), Duration::from_millis(400));
-        (ca_signed_options(&authority, &identity, port), proxy.await.unwrap().port())
-    };
-    let servers = [distant().await, distant().await, distant().await]
-        .map(|(options, port)| (Server::start(&as_strs(&options)), port));
-    let (options, sentinel) = distant().await;
-    let _sentinel =
-        crate::servers::Server::start(Sentinel { primary: servers[0].1, quorum: 2, options }).unwrap();
-    let (options, seed) = distant().await;
-    let node = node().unwrap().args(&as_strs(&options)).args(&[
-        "--cluster-announce-ip",
-        "127.0.0.1",
-        "--cluster-announce-tls-port",
-        &seed.to_string(),
-    ]);
-    let node = crate::servers::Server::start(node).unwrap();
-    join(&[node.endpoint.address()], 1).unwrap();
+mod release_check {
+    use super::*;
 
-    let ca = authority.ca.display();
-    let singles = servers.each_ref().map(|(_, port)| format!("rediss://localhost:{port}?ca={ca}"));
-    for url in [
-        format!("quorum:{}", singles.join(" ")),
-        singles[0].clone(),
-        format!("rediss+sentinel://localhost:{sentinel}/locks?ca={ca}"),
-        format!("rediss+cluster://localhost:{seed},localhost:{seed}?ca={ca}"),
-    ] {
-        let locker = Locker::connect(&url).await.expect(&url);
-        let guard = locker.lock("job").acquire_if_free().await.expect(&url).unwrap();
-        assert_eq!(locker.inspect("job").await.expect(&url).unwrap().token, guard.token());
-        guard.release().await.expect(&url);
+    #[tokio::test]
+    async fn every_topology_works_at_a_round_trip_of_400_ms() {
+        let authority = Authority::new();
+        let identity = authority.issue(&["localhost"]);
+        let distant = async || {
+            let port = free_port().unwrap();
+            let proxy = crate::servers::proxy::with_latency(
+                ([127, 0, 0, 1], port).into(),
+                Duration::from_millis(400),
+            );
+            (ca_signed_options(&authority, &identity, port), proxy.await.unwrap().port())
+        };
+        let servers = [distant().await, distant().await, distant().await]
+            .map(|(options, port)| (Server::start(&as_strs(&options)), port));
+        let (options, sentinel) = distant().await;
+        let _sentinel =
+            crate::servers::Server::start(Sentinel { primary: servers[0].1, quorum: 2, options }).unwrap();
+        let (options, seed) = distant().await;
+        let node = node().unwrap().args(&as_strs(&options)).args(&[
+            "--cluster-announce-ip",
+            "127.0.0.1",
+            "--cluster-announce-tls-port",
+            &seed.to_string(),
+        ]);
+        let node = crate::servers::Server::start(node).unwrap();
+        join(&[node.endpoint.address()], 1).unwrap();
+
+        let ca = authority.ca.display();
+        let singles = servers.each_ref().map(|(_, port)| format!("rediss://localhost:{port}?ca={ca}"));
+        for url in [
+            format!("quorum:{}", singles.join(" ")),
+            singles[0].clone(),
+            format!("rediss+sentinel://localhost:{sentinel}/locks?ca={ca}"),
+            format!("rediss+cluster://localhost:{seed},localhost:{seed}?ca={ca}"),
+        ] {
+            let locker = Locker::connect(&url).await.expect(&url);
+            let guard = locker.lock("job").acquire_if_free().await.expect(&url).unwrap();
+            assert_eq!(locker.inspect("job").await.expect(&url).unwrap().token, guard.token());
+            guard.release().await.expect(&url);
+        }
     }
 }

@@ -1,8 +1,13 @@
 //! The conformance suite on a real S3 server. Every URL has a loopback endpoint and made-up keys.
 
-mod costs;
-mod errors;
 pub(super) mod gateway;
+
+mod release_check {
+    mod costs;
+    mod errors;
+
+    use super::*;
+}
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -113,8 +113,7 @@ async fn postgres() {
     sweep(Postgres::with(&["max_connections=300"]).migrating(), true).await;
 }
 
-/// `ci/full.sh` runs these.
-mod others {
+mod release_check {
     use super::*;
 
     #[tokio::test]

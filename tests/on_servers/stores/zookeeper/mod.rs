@@ -1,8 +1,5 @@
 //! The ZooKeeper store: the conformance suite, liveness markers and their sessions, ensembles, users and ACLs.
 
-mod access;
-mod sessions;
-
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
@@ -38,7 +35,7 @@ pub(super) async fn store_at(root: &str) -> ZooKeeperStore {
 
 lockattr::conformance! {
     name: suite,
-    open: |storage: String| async move { store_at(&storage).await },
+    open: |root: String| async move { ZooKeeperOptions::new().root(&root).connect(&shared_url()).await.unwrap() },
     supports: {
         shared: yes,
         permits: yes,
@@ -53,7 +50,7 @@ lockattr::conformance! {
         any_executor: yes,
         processes: yes,
         fresh_clients: yes,
-        waitlist: yes,
+        waitlist: "it needs `fair=true`",
         recent_runs: yes,
     }
 }
@@ -136,39 +133,6 @@ async fn a_key_expires_on_time_across_a_server_restart() {
         assert!(waited < held.ttl, "the marker stays");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-}
-
-/// One member after the other is killed, or paused until another becomes the leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "it takes most of a minute, and ci/full.sh runs it"]
-async fn a_fail_over_under_load_admits_no_second_holder() {
-    let members = ZooKeeper::ensemble(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
-    let mut members: Vec<_> = members.collect();
-    let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
-    let url = format!("zookeeper://{}", hosts.join(","));
-    marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 5, replace_leader).await;
-}
-
-fn is_leader(member: &Server) -> bool {
-    describe(member.endpoint.address()).is_ok_and(|response| response.contains("Mode: leader"))
-}
-
-/// Pauses the leader until another is elected.
-async fn replace_leader(members: &[Server]) {
-    let started = Instant::now();
-    let first = loop {
-        if let Some(first) = members.iter().position(is_leader) {
-            break first;
-        }
-        assert!(started.elapsed() < STEP_TIMEOUT, "nobody leads");
-    };
-    members[first].pause().unwrap();
-    let others: Vec<_> = members.iter().enumerate().filter(|(member, _)| *member != first).collect();
-    while !others.iter().any(|(_, member)| is_leader(member)) {
-        assert!(started.elapsed() < STEP_TIMEOUT, "nobody else leads");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    members[first].resume().unwrap();
 }
 
 /// Copy tools turn ephemeral nodes into persistent ones.
@@ -340,4 +304,45 @@ async fn a_single_server_is_an_audit_finding_and_a_hang_is_a_store_failure() {
 async fn a_comment_in_the_path_is_refused() {
     let error = ZooKeeperStore::connect("zookeeper://127.0.0.1:1/shop # production").await.unwrap_err();
     assert!(error.to_string().contains("`#` comment"), "{error}");
+}
+
+mod release_check {
+    mod access;
+    mod fair;
+    mod sessions;
+
+    use super::*;
+
+    /// One member after the other is killed, or paused until another becomes the leader.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_fail_over_under_load_admits_no_second_holder() {
+        let members =
+            ZooKeeper::ensemble(3).unwrap().into_iter().map(|member| Server::start(member).unwrap());
+        let mut members: Vec<_> = members.collect();
+        let hosts: Vec<_> = members.iter().map(|member| member.endpoint.address().to_string()).collect();
+        let url = format!("zookeeper://{}", hosts.join(","));
+        marker_stores::a_failover_admits_no_second_holder(&url, &mut members, TTL * 5, replace_leader).await;
+    }
+
+    fn is_leader(member: &Server) -> bool {
+        describe(member.endpoint.address()).is_ok_and(|response| response.contains("Mode: leader"))
+    }
+
+    /// Pauses the leader until another is elected.
+    async fn replace_leader(members: &[Server]) {
+        let started = Instant::now();
+        let first = loop {
+            if let Some(first) = members.iter().position(is_leader) {
+                break first;
+            }
+            assert!(started.elapsed() < STEP_TIMEOUT, "nobody leads");
+        };
+        members[first].pause().unwrap();
+        let others: Vec<_> = members.iter().enumerate().filter(|(member, _)| *member != first).collect();
+        while !others.iter().any(|(_, member)| is_leader(member)) {
+            assert!(started.elapsed() < STEP_TIMEOUT, "nobody else leads");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        members[first].resume().unwrap();
+    }
 }

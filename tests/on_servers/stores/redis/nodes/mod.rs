@@ -50,28 +50,6 @@ async fn storage(name: String) -> RedisStore {
     RedisStore::connect(&url).await.unwrap()
 }
 
-lockattr::conformance! {
-    name: suite,
-    open: storage,
-    supports: {
-        shared: yes,
-        permits: yes,
-        atomic_many: "a script touches one slot, so several keys are taken one by one",
-        keep: yes,
-        once_per: yes,
-        token_blocks: yes,
-        token_floor: yes,
-        watch: yes,
-        one_step: yes,
-        queue: "a node does not know who listens on the others",
-        any_executor: yes,
-        processes: yes,
-        fresh_clients: yes,
-        waitlist: yes,
-        recent_runs: yes,
-    }
-}
-
 #[tokio::test]
 async fn keys_of_all_nodes_are_used_listed_and_removed() {
     let cluster = Cluster::start(3, false).unwrap();
@@ -286,5 +264,31 @@ async fn a_fail_over_under_load_admits_no_second_holder() {
     for key in keys {
         let response = store.acquire_one(&lease(key)).await;
         assert!(matches!(response, Ok(Acquired::Granted { .. })), "{response:?}");
+    }
+}
+
+mod release_check {
+    use super::*;
+
+    lockattr::conformance! {
+        name: suite,
+        open: storage,
+        supports: {
+            shared: yes,
+            permits: yes,
+            atomic_many: "a script touches one slot, so several keys are taken one by one",
+            keep: yes,
+            once_per: yes,
+            token_blocks: yes,
+            token_floor: yes,
+            watch: yes,
+            one_step: yes,
+            queue: "a node does not know who listens on the others",
+            any_executor: yes,
+            processes: yes,
+            fresh_clients: yes,
+            waitlist: yes,
+            recent_runs: yes,
+        }
     }
 }

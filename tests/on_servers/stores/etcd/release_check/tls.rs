@@ -56,7 +56,6 @@ async fn tls_is_configured_by_the_url() {
 }
 
 #[tokio::test]
-#[ignore = "slow; ci/full.sh --all runs it"]
 async fn works_across_a_slow_link() {
     let (server, authority, identity) = start_tls_server();
     let mut hosts = Vec::new();

@@ -287,8 +287,11 @@ async fn no_login_appears_in_a_log() {
 
     const IS_CHILD: &str = "LOCKATTR_TEST_NATS_LOG";
     if std::env::var_os(IS_CHILD).is_none() {
-        let mut child =
-            ChildProcess::start("stores::nats::logins::no_login_appears_in_a_log", IS_CHILD, "yes");
+        let mut child = ChildProcess::start(
+            "stores::nats::release_check::logins::no_login_appears_in_a_log",
+            IS_CHILD,
+            "yes",
+        );
         return assert!(child.0.wait().unwrap().success());
     }
     let log = Log::default();

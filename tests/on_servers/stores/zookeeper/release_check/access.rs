@@ -89,7 +89,6 @@ async fn the_location_has_every_host_and_no_login() {
 }
 
 #[tokio::test]
-#[ignore = "slow; ci/full.sh --all runs it"]
 async fn works_across_a_slow_link() {
     let address = proxy::with_latency(address().parse().unwrap(), ROUND_TRIP).await.unwrap();
     assert_locks_work(&format!("zookeeper://ann:hunter2@{address}/far/away")).await;

@@ -46,7 +46,6 @@ async fn collection_reads_no_recent_record_and_a_jobs_record_once() {
 }
 
 #[tokio::test]
-#[ignore = "takes two minutes; run by ci/full.sh --all"]
 async fn a_long_wait_costs_under_twenty_requests_a_minute() {
     let holder = Locker::new(super::open_store("waiting".to_owned()).await);
     let guard = holder.lock("k").expires(MINUTE / 10).acquire().await.unwrap();

@@ -7,6 +7,7 @@ use lockattr::store::{
 
 use super::disk::Disk;
 use super::{Ack, LEASE, check, observe, observe_success, start};
+use crate::children::ChildProcess;
 use crate::servers::Server;
 use crate::servers::etcd::Etcd;
 use crate::servers::kubernetes::Kubernetes;
@@ -17,7 +18,6 @@ use crate::servers::redis::Redis;
 use crate::servers::zookeeper::ZooKeeper;
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn postgres() {
     crate::stores::postgres::server::prepare_at_once_if_requested();
     for (setting, expected) in [
@@ -32,7 +32,6 @@ async fn postgres() {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn mariadb() {
     for (flush, expected) in [(1, Ack::AfterSync), (2, Ack::Early)] {
         // MariaDB takes `/dev/shm` for persistent memory, which needs no sync.
@@ -44,7 +43,6 @@ async fn mariadb() {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn redis() {
     for (policy, expected) in [("always", Ack::AfterSync), ("everysec", Ack::Early)] {
         let (disk, server) = start(Redis::with(&["--appendonly", "yes", "--appendfsync", policy]));
@@ -58,7 +56,6 @@ fn etcd_for(expected: Ack) -> Etcd {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn etcd() {
     for expected in [Ack::AfterSync, Ack::Early] {
         let (disk, server) = start(etcd_for(expected));
@@ -67,7 +64,6 @@ async fn etcd() {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn kubernetes() {
     for expected in [Ack::AfterSync, Ack::Early] {
         let (disk, etcd) = start(etcd_for(expected));
@@ -77,7 +73,6 @@ async fn kubernetes() {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn zookeeper() {
     for (setting, expected) in [("forceSync=yes", Ack::AfterSync), ("forceSync=no", Ack::Early)] {
         let (disk, server) = start(ZooKeeper::standalone().setting(setting));
@@ -86,7 +81,6 @@ async fn zookeeper() {
 }
 
 #[tokio::test]
-#[ignore = "ci/full.sh runs it"]
 async fn nats() {
     for (setting, expected) in [("sync_interval: always", Ack::AfterSync), ("", Ack::Early)] {
         let (disk, server) = start(Nats::default().jetstream(setting));
@@ -96,8 +90,15 @@ async fn nats() {
 
 /// A reboot frees all locks, so only a success is synced, and a plain grant is the control.
 #[tokio::test]
-#[ignore = "it needs a dedicated process, in which it starts the keeper; ci/full.sh runs it"]
 async fn sqlite() {
+    const CHILD_ENV: &str = "LOCKATTR_TEST_OWN_KEEPER";
+    // The keeper must start on the watched disk, so no other test may have started it.
+    if std::env::var_os(CHILD_ENV).is_none() {
+        let mut child = ChildProcess::start("stores::durability::release_check::sqlite", CHILD_ENV, "");
+        assert!(child.0.wait().unwrap().success());
+        return;
+    }
+
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("locks.db");
     let (disk, locker) = Disk::with(|| {

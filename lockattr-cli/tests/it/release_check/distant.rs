@@ -30,7 +30,6 @@ macro_rules! works_on {
     ($($name:ident, $feature:literal: $program:expr;)*) => {$(
         #[cfg(feature = $feature)]
         #[tokio::test]
-        #[ignore = "slow; run by ci/full.sh --all"]
         async fn $name() {
             assert_works(&Server::start($program).unwrap()).await;
         }

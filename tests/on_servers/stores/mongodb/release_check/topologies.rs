@@ -1,5 +1,4 @@
-//! MongoDB as it is deployed: a replica set of three members, a standalone server, and a router. `ci/full.sh` runs
-//! these.
+//! MongoDB as it is deployed: a replica set of three members, a standalone server, and a router.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
