@@ -2,6 +2,7 @@
 # Fuzzes the parsers, on stable Rust. Needs a C++ compiler for libFuzzer, and protoc.
 #
 #   ci/fuzz.sh url record   only these targets
+#   ci/fuzz.sh --no-run     only builds them
 #
 #   FUZZ_SECONDS=60         how long each target runs
 #
@@ -24,11 +25,14 @@ export RUSTC_WORKSPACE_WRAPPER=clippy-driver
 # Fuzz the versions of the drivers that the other tests use.
 cp Cargo.lock fuzz/
 
+# Sanitizers need nightly Rust, and the parsers have no unsafe code.
+build=(--dev --sanitizer none)
+if [ "${1:-}" = --no-run ]; then exec cargo fuzz build "${build[@]}"; fi
+
 targets=${*:-$(cargo fuzz list)}
 for name in $targets; do
     mkdir -p "fuzz/corpus/$name"
-    # Sanitizers need nightly Rust, and the parsers have no unsafe code.
-    cargo fuzz run --dev --sanitizer none "$name" "fuzz/corpus/$name" "fuzz/seeds/$name" -- \
+    cargo fuzz run "${build[@]}" "$name" "fuzz/corpus/$name" "fuzz/seeds/$name" -- \
         -dict=fuzz/dictionary -max_len=1024 -max_total_time="${FUZZ_SECONDS:-60}" -timeout=20 \
         -verbosity=0 -print_funcs=0 -print_final_stats=1
 done

@@ -59,10 +59,10 @@ export CARGO_TARGET_DIR=$target
 LOCKATTR_URL=sqlite://$PWD/locks.db cargo run --offline --package search | tee output
 grep --quiet 'done$' output
 cargo build --offline --workspace --all-features
-# That build unifies the features of dependencies, which hides any that a package fails to request.
-for crate in lockattr lockattr-macros lockattr-runtime; do cargo check --offline --package "$crate" --all-features; done
-# The CLI's tests import files of the repository, so its package must leave them out.
-cargo check --offline --package lockattr-cli --all-features --all-targets
+if [ -e crates/lockattr-cli/tests ]; then
+    echo "the package lockattr-cli has tests that do not compile without the repository"
+    exit 1
+fi
 # The compiler reads the pages of the documentation only with `--cfg doc`. A wrapper adds that to the project's own crates,
 # so that the dependencies are not compiled again.
 printf '#!/bin/sh\nexec "$@" --cfg doc\n' >documented

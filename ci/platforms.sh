@@ -2,6 +2,7 @@
 # Checks the other platforms from x86-64 Debian, installing any missing tools.
 #
 #   ci/platforms.sh windows [FILTER…]   runs the quickstart and the portable tests under Wine
+#   ci/platforms.sh windows --no-run    only builds them
 #   ci/platforms.sh macos               type-checks the library, the CLI and the tests
 #   ci/platforms.sh workflow            lints the GitHub Actions workflow
 #   ci/platforms.sh native [FILTER…]    runs the quickstart and the portable tests on this system, whichever it is
@@ -17,6 +18,7 @@ toolchain=$servers/cross-rust-$rust
 portable_tests() {
     if [ $# = 0 ]; then set -- examples::quickstart stores::memory:: stores::sqlite:: pin::sqlite:: attribute::; fi
     cargo build --locked --package lockattr --keep-going --example quickstart --test it
+    if [ "$1" = --no-run ]; then return 0; fi
     cargo test --locked --package lockattr --test it -- "$@"
 }
 
@@ -46,8 +48,10 @@ use_cross_toolchain() {
     cargo() { command cargo "$1" --ignore-rust-version "${@:2}"; }
     export RUSTC_WORKSPACE_WRAPPER=$toolchain/with-features
     local features=drop_guard,int_format_into,never_type,result_option_map_or_default,trim_prefix_suffix
-    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(%s)"\n' "$features" >"$RUSTC_WORKSPACE_WRAPPER"
-    chmod +x "$RUSTC_WORKSPACE_WRAPPER"
+    printf '#!/bin/sh\nexec "$@" "-Zcrate-attr=feature(%s)"\n' "$features" >"$RUSTC_WORKSPACE_WRAPPER.$$"
+    chmod +x "$RUSTC_WORKSPACE_WRAPPER.$$"
+    # The other platform's build may be running it.
+    mv "$RUSTC_WORKSPACE_WRAPPER"{.$$,}
 }
 
 # conda-forge has no standard library for MinGW. Cargo can build it, except for two startup objects.
@@ -83,7 +87,7 @@ C
 
 case ${1:-} in
     windows)
-        if ! has wine || ! has x86_64-w64-mingw32-gcc; then install wine wine64 gcc-mingw-w64-x86-64-win32; fi
+        windows_tools
         export CARGO_BUILD_TARGET=x86_64-pc-windows-gnu
         use_cross_toolchain
         use_std_from_source
