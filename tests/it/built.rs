@@ -58,7 +58,7 @@ fn own_libraries(directories: &[PathBuf]) -> impl Iterator<Item = PathBuf> {
         let hash = name.strip_prefix("liblockattr-").and_then(|rest| rest.strip_suffix(".rlib"));
         let sources =
             hash.and_then(|hash| fs::read_to_string(path.with_file_name(format!("lockattr-{hash}.d"))).ok());
-        sources.is_some_and(|sources| sources.replace('\\', "/").contains(": src/lib.rs"))
+        sources.is_some_and(|sources| sources.replace('\\', "/").contains(" src/lib.rs"))
     })
 }
 
@@ -101,7 +101,7 @@ fn an_earlier_release_is_not_linked_in_either_layout() {
             .unwrap();
             library
         };
-        let own = build("01", "src/lib.rs");
+        let own = build("01", "/checkout/clippy.toml src/lib.rs");
         build("02", "/checkout/target/versions/e01868d7/src/lib.rs");
 
         let found: Vec<PathBuf> = own_libraries(&output_directories(profile.path())).collect();
