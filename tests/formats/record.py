@@ -7,8 +7,9 @@ It needs Linux, the repository's history, the servers of ci/test.sh, and sqlite3
 mariadb-dump.
 
 A dump differs from the store's contents in three ways. Times that were minutes or more ahead are moved by a century, so
-that leases stay live: one that ends more than one TTL ahead counts for one TTL. SQLite's boot ID is a placeholder,
-whose clock starts with the writer. The system identifier in the key of PostgreSQL's marker is a placeholder too.
+that leases stay live: one that ends more than one TTL ahead counts for one TTL. On a store without a clock, so are
+the tokens of a group's minimum holds. SQLite's boot ID is a placeholder, whose clock starts with the writer.
+The system identifier in the key of PostgreSQL's marker is a placeholder too.
 """
 
 import datetime
@@ -39,6 +40,7 @@ RELEASES = {
         "locks tickets reruns one-off pause outcomes counts notes",
     ),
 }
+WITHOUT_CLOCK = ("etcd", "zookeeper", "kubernetes", "s3", "nats", "dynamodb")
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CENTURY = 36500 * 86400
@@ -112,6 +114,11 @@ def postpone(dump, started):
     return re.sub(rf"0x({b'lockattr group '.hex().upper()}\w*)", hex_group, dump)
 
 
+def postpone_holds(dump: str) -> str:
+    """Moves the tokens of a group's minimum holds, by which a store without a clock ends them."""
+    return re.sub(r"(?<=\\n- )\d{16}(?= )", lambda match: str(int(match[0]) + CENTURY * 10**6), dump)
+
+
 def detach_from_boot(dump, started):
     def number(match):
         elapsed = int(match[0]) - started
@@ -126,6 +133,8 @@ def record(recorder, writer, directory, store, groups):
     output(recorder, directory, store, writer, *groups)
     (path,) = (path for path in directory.glob(f"{store}.*") if path.suffix != ".tickets")
     dump = postpone(path.read_text(), started)
+    if store in WITHOUT_CLOCK:
+        dump = postpone_holds(dump)
     if store == "sqlite":
         dump = detach_from_boot(dump, uptime)
     if store == "postgres":
