@@ -14,7 +14,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/steps.sh"
 source ci/tools.sh
 
 say_what_is_missing
-if [ $# = 0 ]; then echo "Then compiles and runs the tests, which takes about half an hour on two cores."; fi
+if [ $# = 0 ]; then echo "Then compiles and runs the tests, which takes about 45 minutes on two cores, a third of it to compile them."; fi
 
 fail_fast=(--fail-fast)
 if [ -n "${CI:-}" ]; then fail_fast=(); fi
